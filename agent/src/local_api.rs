@@ -475,6 +475,10 @@ impl GuardHost for LocalAgentService {
         Box::pin(self.mirror.save())
     }
 
+    fn delay_reload(&self) -> BoxFuture<'_, Box<dyn Send + '_>> {
+        Box::pin(async { Box::new(self.work.read().await) as Box<dyn Send> })
+    }
+
     fn raise(&self, finding: v1::Finding) -> BoxFuture<'_, Result<(), ApiError>> {
         Box::pin(self.send_findings((vec![finding], Vec::new())))
     }

@@ -4,7 +4,7 @@
 //! handshake, slow start or packet loss.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use ::tests::host::ports::Port;
@@ -21,14 +21,19 @@ const CHUNK_BYTES: usize = 64 << 10;
 const CHUNKS_IN_FLIGHT: usize = 4096;
 
 /// The round-trip time that a set of proxies adds. It starts at zero, and a change also applies to
-/// open connections.
+/// open connections. It also counts the bytes that clients send.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct RoundTripDelay(Arc<AtomicU32>);
+pub(crate) struct RoundTripDelay(Arc<AtomicU32>, Arc<AtomicU64>);
 
 impl RoundTripDelay {
     /// Sets the round-trip time. Each direction gets half of it.
     pub(crate) fn set_millis(&self, millis: u32) {
         self.0.store(millis, Ordering::Relaxed);
+    }
+
+    /// Returns the bytes that clients have sent through the proxies, including TLS and HTTP/2.
+    pub(crate) fn bytes_sent(&self) -> u64 {
+        self.1.load(Ordering::Relaxed)
     }
 
     fn one_way(&self) -> Duration {
@@ -72,19 +77,26 @@ async fn forward(client: TcpStream, target: String, delay: RoundTripDelay) -> st
     server.set_nodelay(true)?;
     let ((from_client, to_client), (from_server, to_server)) =
         (client.into_split(), server.into_split());
+    let received = AtomicU64::new(0);
     tokio::join!(
-        delay_line(from_client, to_server, &delay),
-        delay_line(from_server, to_client, &delay)
+        delay_line(from_client, to_server, &delay, &delay.1),
+        delay_line(from_server, to_client, &delay, &received)
     );
     Ok(())
 }
 
 /// Copies one direction of a connection. Each chunk is written a fixed time after it was read.
-async fn delay_line(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, delay: &RoundTripDelay) {
+async fn delay_line(
+    mut from: OwnedReadHalf,
+    mut to: OwnedWriteHalf,
+    delay: &RoundTripDelay,
+    bytes: &AtomicU64,
+) {
     let (sender, mut receiver) = mpsc::channel::<(Instant, Vec<u8>)>(CHUNKS_IN_FLIGHT);
     let read = async move {
         let mut buffer = vec![0; CHUNK_BYTES];
         while let Ok(length @ 1..) = from.read(&mut buffer).await {
+            bytes.fetch_add(length as u64, Ordering::Relaxed);
             let due = Instant::now() + delay.one_way();
             if sender.send((due, buffer[..length].to_vec())).await.is_err() {
                 break;

@@ -67,10 +67,13 @@ struct PeersArgs {
     /// Exit with an error if a target is missed
     #[arg(long)]
     check: bool,
-    /// Also run `small-files`, `fleet`, `changes`, `ui` and `vault` with ten times as much data,
+    /// Also run `small-files`, `fleet`, `continuous`, `ui` and `vault` with ten times as much data,
     /// and run `distance` three times with 1 GiB instead of once with 16 MiB
     #[arg(long)]
     tenfold: bool,
+    /// Repeat the slow measurements of `small-files`, `large-file`, `kubernetes` and `distance` at most this often
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(1..))]
+    runs: Option<u8>,
     /// Number of agents in the `management` and `access` groups (repeatable)
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=4000))]
     agents: Vec<u16>,
@@ -103,6 +106,12 @@ enum BenchmarkGroup {
     Distance,
     /// `changes` over 300 clusters
     Changes,
+    /// `find --content` over 20 clusters with 2,000 objects and 100 backups each
+    Search,
+    /// A watching agent at 10 changes a second: the delay of a backup, CPU, bytes and requests
+    Continuous,
+    /// Stored bytes and a restore after 30 simulated days of 500 changes
+    Month,
     /// Leadership transfers; snapshots and restarts of a fleet with 100,000 backups
     Fleet,
     /// Pruning 2,000 clusters of 200 backups; a year of backups with and without a policy
@@ -125,7 +134,15 @@ fn main() -> Result<()> {
     peers(&arguments)
 }
 
+static RUNS_MAX: std::sync::OnceLock<usize> = std::sync::OnceLock::new();
+
+/// Returns the number of runs of a slow measurement, which `--runs` can lower.
+fn runs(usual: usize) -> usize {
+    RUNS_MAX.get().map_or(usual, |max| usual.min(*max))
+}
+
 fn peers(arguments: &PeersArgs) -> Result<()> {
+    RUNS_MAX.get_or_init(|| arguments.runs.map_or(usize::MAX, usize::from));
     let wanted = |group| arguments.only.is_empty() || arguments.only.contains(&group);
     ensure!(
         arguments.agents.is_empty()
@@ -194,7 +211,16 @@ fn peers(arguments: &PeersArgs) -> Result<()> {
         distance::measure(&program, &work, arguments.tenfold, &mut report)?;
     }
     if wanted(BenchmarkGroup::Changes) {
-        fleet::measure_changes(&program, &work, arguments.tenfold, &mut report)?;
+        fleet::measure_changes(&program, &work, &mut report)?;
+    }
+    if wanted(BenchmarkGroup::Search) {
+        kubernetes::content_search::measure(&program, &work, &mut report)?;
+    }
+    if wanted(BenchmarkGroup::Continuous) {
+        kubernetes::continuous::measure(&program, &work, arguments.tenfold, &mut report)?;
+    }
+    if wanted(BenchmarkGroup::Month) {
+        kubernetes::month::measure(&program, &work, &mut report)?;
     }
     if wanted(BenchmarkGroup::Fleet) {
         fleet::measure_sizes(&program, &work, arguments.tenfold, &mut report)?;

@@ -396,6 +396,15 @@ impl BenchFleet {
         })
     }
 
+    /// Waits until every cluster has at least this many backups.
+    pub(crate) fn wait_for_backups(&self, number: u64) -> Result<()> {
+        process::until("the backups of all clusters", HEALTHY_DEADLINE, || {
+            let status = self.status()?;
+            let mut clusters = status["clusters"].as_array().into_iter().flatten();
+            Ok(clusters.all(|it| it["points"].as_u64() >= Some(number)).then_some(()))
+        })
+    }
+
     /// Restores a cluster's newest backup into `target`.
     pub(crate) fn restore(&self, agent: &AgentProcess, target: &Path) -> Result<CommandResult> {
         let status = self.status_of(&agent.name)?;

@@ -27,7 +27,7 @@ pub struct Context {
     pub bucket_at: Option<LogTime>,
     /// The user's home directory.
     pub home: Option<PathBuf>,
-    /// Whether later commands find the operator directory without `--operator-dir`.
+    /// Whether later commands find the operator directory without `--user-dir`.
     pub has_default_operator_dir: bool,
     /// Builds the definition of all commands and flags, for the commands that inspect it.
     pub root_command: fn() -> clap::Command,
@@ -39,7 +39,7 @@ impl Context {
         let directory = self.session.operator_dir().ok().filter(|_| !self.has_default_operator_dir);
         directory
             .iter()
-            .flat_map(|it| ["--operator-dir".to_owned(), it.display().to_string()])
+            .flat_map(|it| ["--user-dir".to_owned(), it.display().to_string()])
             .collect()
     }
 

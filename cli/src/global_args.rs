@@ -10,10 +10,11 @@ const COMMON_OPTIONS_HEADING: &str = "Common options";
 /// Flags shared by all commands.
 #[derive(Debug, Args)]
 pub struct GlobalArgs {
-    /// Directory with your operator.toml and certificate
+    /// Directory with your credentials and settings
     /// [default: ~/.config/strongroom]
     #[arg(
-        long,
+        long = "user-dir",
+        alias = "operator-dir",
         global = true,
         help_heading = COMMON_OPTIONS_HEADING,
         env = "STRONGROOM_OPERATOR_DIR",

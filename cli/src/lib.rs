@@ -84,6 +84,7 @@ async fn dispatch(cli: Cli, context: &Context) -> Result<()> {
         Command::Drill(arguments) => commands::fleet_tasks::drill::run(*arguments, context).await,
         Command::Task(command) => commands::fleet_tasks::task::run(command, context).await,
         Command::Find(arguments) => commands::find::run(&arguments, context).await,
+        Command::History(arguments) => commands::backup::history::run(&arguments, context).await,
         Command::Changes(arguments) => commands::changes::run(&arguments, context).await,
         Command::Restore(arguments) => commands::restore::run(*arguments, context).await,
         Command::Open(arguments) => Box::pin(commands::open::run(&arguments, context)).await,

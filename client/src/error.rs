@@ -424,7 +424,7 @@ mod tests {
         for (remedy, expected) in [
             ("check the address. To restore anyway, pass --force", Some("check the address")),
             ("wait, or run `strongroom cluster show a -o wide`", Some("wait")),
-            ("to restore a@1, run: strongroom restore --point a@1", None),
+            ("to restore a@1, run: strongroom restore --backup a@1", None),
             ("check `kubectl get pods -n a`", Some("check `kubectl get pods -n a`")),
         ] {
             assert_eq!(Error::usage("failed").with_remedy(remedy).remedy(), expected);

@@ -10,7 +10,7 @@ pub fn restore_command(args: &[String], key_args: &[String]) -> String {
 }
 
 /// Returns the arguments that select a bucket, or its state at `time`.
-pub(crate) fn bucket_args(url: &str, time: Option<LogTime>) -> Vec<String> {
+pub fn bucket_args(url: &str, time: Option<LogTime>) -> Vec<String> {
     let time =
         time.and_then(|it| jiff::Timestamp::from_millisecond(it.as_millis().cast_signed()).ok());
     let time = time.map(|time| ["--bucket-at".to_owned(), format!("{time:.3}")]);

@@ -47,7 +47,7 @@ proto::metric_names! {
     STORED Counter "strongroom_bundles_stored_total" "Bundles fsynced by this coordinator, by `way` (upload, log, repair, bucket).";
     POINTS Counter "strongroom_points_committed_total" "Backups committed through this coordinator.";
     POINTS_REMOVED Counter "strongroom_points_removed_total" "Backups that this coordinator pruned as leader.";
-    RESTORES Counter "strongroom_restores_total" "Finished restores that users reported to this coordinator, by `member_cluster` and result (succeeded, failed). Excludes previews and restores without coordinators.";
+    RESTORES Counter "strongroom_restores_total" "Finished restores that users and agents reported to this coordinator, by `member_cluster` and result (succeeded, failed). Excludes previews and restores without coordinators.";
     NEWEST_POINT Gauge "strongroom_newest_point_timestamp_seconds" "Commit time of a cluster's newest complete backup, as applied on this coordinator, by cluster name (in `cluster` and `member_cluster`); the registration time if there is none; NaN after the cluster is deleted.";
     PROVED_POINT Gauge "strongroom_cluster_newest_proved_point_timestamp_seconds" "Commit time of a cluster's newest complete backup that has no lost bundles, by `member_cluster`; 0 if there is none.";
     CLUSTER_PROTECTED Gauge "strongroom_cluster_protected" "1 if a cluster is protected and 0 if not, by `member_cluster`; NaN if it is revoked or deleted, or while this coordinator has no leader.";

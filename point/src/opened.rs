@@ -410,6 +410,14 @@ impl OpenedPoint {
         Self { manifest: Arc::new(manifest), secrets: Arc::new(secrets), ..self.clone() }
     }
 
+    /// Returns a view of this backup that has only the `wanted` items.
+    pub fn with_only(mut self, wanted: &dyn Fn(&Item) -> bool) -> Self {
+        let items = &mut Arc::make_mut(&mut self.manifest).items;
+        items.retain(wanted);
+        items.shrink_to_fit();
+        self
+    }
+
     /// Returns the manifest with all items of the backup.
     pub fn manifest(&self) -> &Arc<Manifest> {
         &self.manifest

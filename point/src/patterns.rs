@@ -142,6 +142,23 @@ impl Default for Patterns {
     }
 }
 
+/// Escapes a path for use in a pattern.
+pub fn escaped(path: &[u8]) -> String {
+    let mut pattern = String::new();
+    for chunk in path.utf8_chunks() {
+        for c in chunk.valid().chars() {
+            if matches!(c, '*' | '?' | '[' | ']' | '{' | '}' | '\\') {
+                pattern.push('\\');
+            }
+            pattern.push(c);
+        }
+        // `?` matches one byte.
+        pattern.extend(chunk.invalid().iter().map(|_| '?'));
+    }
+    // Patterns accept control characters in the form in which they are printed.
+    crate::text::escape::plain(&pattern)
+}
+
 impl Patterns {
     /// Returns a set that matches these paths, and nothing beneath them. It has no globs.
     pub fn exact<'a>(paths: impl IntoIterator<Item = &'a String>) -> Self {

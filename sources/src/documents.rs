@@ -1,15 +1,17 @@
-//! Reads the items of a backup for display, with the renderer of each item's source kind.
+//! Reads items for display or for a search of their contents, with the renderer of each item's source kind.
 
 use bundle::{Item, ItemKey, ItemKind};
 use point::diff::DiffContext;
 use point::history::HistoryReader;
 use point::history::item_comparison::is_key;
 use point::history::items::find;
+use point::items::content_query::{ContentQuery, FieldMatch};
 use point::items::document::{
     DecryptedItem, DocumentBody, DocumentRenderer, ItemDocument, SecretDisplay,
 };
 use point::items::records::record_summary;
 use point::opened::{OpenedPoint, PointError};
+use point::point_store::PointInfo;
 use proto_types::ByteCount;
 
 use crate::KINDS;
@@ -48,19 +50,44 @@ pub async fn read(
     is_key_elsewhere: &dyn Fn(&Item) -> bool,
     secrets: SecretDisplay,
 ) -> Result<Vec<ItemDocument>, PointError> {
-    let sibling = |path: &str| {
-        let key = ItemKey { source: items.first()?.key.source.clone(), path: path.into() };
-        find(&backup.manifest().items, &key)
+    let items: Vec<_> = items.iter().map(|item| (backup.info(), *item)).collect();
+    let others = |key: &ItemKey| find(&backup.manifest().items, key);
+    read_versions(&HistoryReader::of(backup), &items, &others, is_key_elsewhere, secrets).await
+}
+
+/// Returns the fields of an item's document that match a search.
+pub fn matching_fields(
+    query: &ContentQuery,
+    is_object: bool,
+    mut body: DocumentBody,
+) -> Vec<FieldMatch> {
+    if let (true, DocumentBody::Fields(object)) = (is_object, &mut body) {
+        source_kubernetes::make_searchable(object, query.secrets);
+    }
+    query.fields(&body)
+}
+
+/// Like [`read`], for items of several backups. `others` finds an item in the backup of the first.
+pub(crate) async fn read_versions<'a>(
+    reader: &HistoryReader<'_>,
+    items: &[(&PointInfo, &Item)],
+    others: &dyn Fn(&ItemKey) -> Option<&'a Item>,
+    is_key_elsewhere: &dyn Fn(&Item) -> bool,
+    secrets: SecretDisplay,
+) -> Result<Vec<ItemDocument>, PointError> {
+    let (backup, Some((info, first))) = (reader.through, items.first()) else {
+        return Ok(Vec::new());
     };
+    let sibling =
+        |path: &str| others(&ItemKey { source: first.key.source.clone(), path: path.into() });
     let root = sibling("").filter(|root| root.kind == ItemKind::Record);
     let mut documents: Vec<_> = items
         .iter()
-        .map(|item| too_large("the item", item, TEXT_BYTES_MAX).map(ItemDocument::unavailable))
+        .map(|(_, item)| too_large("the item", item, TEXT_BYTES_MAX).map(ItemDocument::unavailable))
         .collect();
-    let reader = HistoryReader::of(backup);
     for renderer in KINDS.iter().filter_map(|kind| kind.document_renderer).chain([&FILE_RENDERER]) {
         let is_handled =
-            |at: &usize| documents[*at].is_none() && (renderer.handles)(items[*at], root);
+            |at: &usize| documents[*at].is_none() && (renderer.handles)(items[*at].1, root);
         let indexes: Vec<usize> = (0..items.len()).filter(is_handled).collect();
         if indexes.is_empty() {
             continue;
@@ -71,20 +98,20 @@ pub async fn read(
         {
             let content = match too_large(name, item, CONTEXT_BYTES_MAX) {
                 Some(reason) => Err(reason),
-                None => reader.contents(&[(backup.info(), item)]).await?.remove(0),
+                None => reader.contents(&[(*info, item)]).await?.remove(0),
             };
             match content {
                 Ok(content) => context.files.push((name, content)),
                 Err(reason) => failure = Some(reason),
             }
         }
-        let wanted: Vec<_> = indexes.iter().map(|at| (backup.info(), items[*at])).collect();
+        let wanted: Vec<_> = indexes.iter().map(|at| items[*at]).collect();
         let (mut readable, mut decrypted) = (Vec::new(), Vec::new());
         for (at, content) in indexes.into_iter().zip(reader.contents(&wanted).await?) {
             match failure.clone().map_or(content, Err) {
                 Ok(content) => {
-                    let (item, is_key) =
-                        (items[at].clone(), is_key_elsewhere(items[at]) || is_key(items[at]));
+                    let item = items[at].1.clone();
+                    let is_key = is_key_elsewhere(&item) || is_key(&item);
                     readable.push(at);
                     decrypted.push(DecryptedItem { item, content, is_key });
                 }

@@ -1,6 +1,7 @@
 //! The registry of all kinds of backup source, such as directory, Kubernetes and Vault, with
 //! lookups by name and by item. The `history` module compares items across backups.
 
+pub mod content_search;
 pub mod documents;
 pub mod history;
 

@@ -18,7 +18,7 @@ fn load_from_hostile_clients_spares_commits_and_memory() {
     }
     let _turn = crate::exclusive_lock();
     let lasts = Duration::from_secs(10);
-    let report = load::run(LoadTestOptions { lasts, crowd: 600, verbose: false });
+    let report = load::run(LoadTestOptions { lasts, crowd: 600, history: 0, verbose: false });
     assert!(report.failed.is_empty(), "{:#?}", report.failed);
     for (node, held) in (1..).zip(&report.nodes) {
         let (peak, before) = (held.peak() >> 20, held.before.memory >> 20);

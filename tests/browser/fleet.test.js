@@ -1,6 +1,7 @@
 // The fleet and cluster pages, the actions of each role, and names that look like markup.
 
 import assert from "node:assert/strict";
+import { generateKeyPairSync } from "node:crypto";
 import { readFileSync, rmSync, writeFileSync } from "node:fs";
 import { Tab } from "./harness.js";
 import { backUp, cli, fixture, openUi, scenario } from "./scenario.js";
@@ -108,4 +109,24 @@ await scenario(async () => {
   await tab.audit("report");
   const [download] = await Promise.all([page.waitForEvent("download"), tab.press("Download printable report")]);
   assert.match(readFileSync(await download.path(), "utf8"), /Backup report.*harbour/s);
+
+  // In a large fleet, equal problems share a row below the loss, and the page fits on two screens.
+  for (const file of files) writeFileSync(file, "back\n");
+  await backUp();
+  for (const file of files) rmSync(file);
+  await backUp();
+  for (let index = 0; index < 198; index++) {
+    const key = Buffer.from(generateKeyPairSync("ed25519").publicKey.export({ format: "jwk" }).x ?? "", "base64url").toString("hex");
+    await cli(`cluster register edge-${index} --label env=${index % 2 ? "prod" : "lab"} --signing-key ${key}`);
+  }
+  await page.setViewportSize({ width: 1440, height: 900 });
+  await tab.go("/");
+  await tab.see(/Data is missing in harbour\. \d+ of 200/, ".headline");
+  await tab.see(/Restore from harbour@/, ".card > .problems > li:first-child");
+  await tab.see(/199 clusters.*and 190 more/s, ".card > .problems");
+  assert.equal(await page.locator(".tile").count(), 200);
+  await tab.audit("large-fleet");
+  await page.setViewportSize({ width: 1440, height: 900 });
+  const height = await page.evaluate("document.documentElement.scrollHeight");
+  assert.ok(height <= 1800, `the page is ${height} pixels high`);
 });

@@ -91,9 +91,9 @@ await scenario(async () => {
   // The search finds the deleted objects, and skips the backup in which their namespace is terminating.
   await page.keyboard.type("/PAYM");
   await page.keyboard.press("Enter");
-  await tab.see(new RegExp(`Deleted\\s*core/Namespace/payments.*last in ${last}`, "s"), "#results li:first-child");
+  await tab.see(new RegExp(`Deleted\\s*Namespace payments.*last in ${last}`, "s"), "#results li:first-child");
   await tab.audit("search");
-  await tab.field("Name").fill("ledger-1");
+  await tab.field("Text").fill("ledger-1");
   await tab.field("Kinds").fill("cm");
   await tab.field("Only deleted").check();
   await tab.press("Search");
@@ -105,7 +105,14 @@ await scenario(async () => {
     await tab.see(included, "#plan");
     if (excluded) await tab.lacks(excluded);
   };
-  await previews("Restore core/ConfigMap/payments/ledger-10 in harbour", "ledger-10", /ledger-11/);
+  await previews("Restore ConfigMap payments/ledger-10 in harbour", "ledger-10", /ledger-11/);
+  await tab.go("/search?q=version: last");
+  await tab.see("No results in names");
+  await tab.press("Search contents");
+  await tab.see(/ConfigMap payments\/ledger-0.*data.version: last.*first seen.*gone /s, "#results li");
+  await tab.audit("search-contents");
+  await tab.go("/changes?q=ledger-10");
+  await previews("Restore ConfigMap payments/ledger-10 in harbour", "ledger-10", /ledger-11/);
   await tab.go("/clusters/harbour/history?item=kubernetes/core/Namespace/payments");
   await previews("Restore with contents", "ledger-11");
 
@@ -115,7 +122,7 @@ await scenario(async () => {
   assert.equal(await page.locator("#feed li", { hasText: "Deleted" }).count(), 1);
   await tab.audit("deleted-namespace");
   await page.setViewportSize({ width: 1280, height: 400 });
-  const change = tab.control("core/ConfigMap/payments/ledger-9");
+  const change = tab.control("ConfigMap payments/ledger-9");
   await change.scrollIntoViewIfNeeded();
   const position = await page.evaluate("scrollY");
   assert.ok(position > 0);

@@ -45,7 +45,7 @@ await scenario(async () => {
   // An undo makes only the changes of its preview.
   await tab.lacks(/strongroom undo/);
   await preview("Undo");
-  await tab.see(/Revert\s*core\/Secret\/shop\/db/, ".list");
+  await tab.see(/Revert\s*Secret shop\/db.*data.password: differs/s, ".list");
   await tab.audit("undo");
   await confirm("Start undo", "harbour");
   await tab.see("was not started");
@@ -76,15 +76,15 @@ await scenario(async () => {
   await preview("Overwrite them");
 
   // An unchecked item needs a new preview, and is not written.
-  await tab.field("core/ConfigMap/shop/jobs").uncheck();
+  await tab.field("ConfigMap shop/jobs").uncheck();
   assert.equal(await tab.control("Start restore").count(), 0);
   await tab.audit("selection");
   await preview("Update preview");
-  await tab.see(/Left out\s*core\/ConfigMap\/shop\/jobs/, ".list");
+  await tab.see(/Left out\s*ConfigMap shop\/jobs/, ".list");
   await confirm("Start restore");
 
   // The API server has no controllers, so the Deployment is ready only when its status is written.
-  await tab.see(/Waiting\s*apps\/Deployment\/shop\/api/, "#readiness");
+  await tab.see(/Waiting\s*Deployment shop\/api/, "#readiness");
   assert.deepEqual([await color("web"), await color("jobs")], ["teal", "gold"]);
   await tab.audit("readiness");
   const setAvailable = async (available) => {

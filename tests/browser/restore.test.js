@@ -74,7 +74,7 @@ await scenario(async () => {
   await tab.lacks(SECRET);
   await tab.audit("changes");
 
-  await tab.press("core/Secret/shop/db");
+  await tab.press("Secret shop/db");
   await tab.see("by deployer");
   await tab.field("Old version").selectOption(backups[0]);
   await tab.press("Compare");
@@ -104,7 +104,7 @@ await scenario(async () => {
   await tab.press("Copy");
   await tab.see("Copied");
   const command = await tab.page.evaluate("navigator.clipboard.readText()");
-  await run("sh", ["-c", command.replace("strongroom", `${fixture.program} --operator-dir ${fixture.admin}`)]);
+  await run("sh", ["-c", command.replace("strongroom", `${fixture.program} --user-dir ${fixture.admin}`)]);
   assert.equal(await password(), "hunter-teal");
 
   // A Secret also stays hidden in the diff against a directory.
@@ -120,7 +120,7 @@ await scenario(async () => {
   await tab.go(`/backups/${backups[0]}?folder=kubernetes/shop/ConfigMap`);
   await tab.press("Restore this folder");
   await tab.see("Review the restore");
-  assert.deepEqual(await tab.page.locator(".list p").allInnerTexts(), ["core/ConfigMap/shop/web"]);
+  assert.deepEqual(await tab.page.locator(".list p").allInnerTexts(), ["ConfigMap shop/web"]);
   await tab.go(`/backups/${backups[0]}?folder=kubernetes/shop`);
   await tab.press("Restore this folder");
   await tab.see("Review the restore");

@@ -78,7 +78,7 @@ fn fleet_recovers_from_its_bucket_after_losing_all_volumes() {
     let fleet_id = scenario.json("strongroom status")["fleet_id"].clone();
     assert_eq!(scenario.json("strongroom finding list"), json!([]));
     let token = scenario.json("strongroom user add alice --role viewer")["token"].clone();
-    scenario.run(&format!("strongroom login {token} --operator-dir alice"));
+    scenario.run(&format!("strongroom login {token} --user-dir alice"));
     scenario.run("strongroom user revoke alice");
 
     // The release and its fleet ConfigMap survive the volumes.
@@ -105,7 +105,7 @@ fn fleet_recovers_from_its_bucket_after_losing_all_volumes() {
     assert_eq!((&status["fleet_id"], &status["generation"]), (&fleet_id, &json!(1)));
     scenario.run(&format!("strongroom restore {CLUSTER}@{backup} --to out --kek kek.key"));
     scenario.back_up_a_change();
-    let revoked = scenario.attempt("strongroom node list --operator-dir alice -o json");
+    let revoked = scenario.attempt("strongroom node list --user-dir alice -o json");
     assert_eq!(revoked.error().0, "UNAUTHENTICATED", "{revoked:?}");
     let secret = scenario.json("kubectl -n strongroom get secret strongroom-bootstrap");
     for key in ["recovery", "recovery-key", "blocked", "login", "join.strongroom-0"] {

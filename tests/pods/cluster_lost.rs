@@ -11,13 +11,14 @@ use crate::fleet::{CLUSTER, items};
 use crate::scenario::{Scenario, or_skip};
 use crate::start_page::{assert_shop_runs, create_shop, guide_blocks};
 
-/// Returns the runbook's commands that restore the workloads and recover the fleet.
-fn runbook_commands() -> [String; 2] {
+/// Returns the runbook's commands that restore the workloads, recover the fleet, run the Job and
+/// remove it.
+fn runbook_commands() -> [String; 4] {
     let path = workspace().join("docs/operations/cluster-lost.md");
     let page = std::fs::read_to_string(path).expect("a page");
     let (_, section) = page.split_once("## If the coordinators were lost").expect("the section");
     let commands: Vec<String> = blocks(section).into_iter().map(|block| block.text).collect();
-    commands.try_into().expect("the section has two command blocks")
+    commands.try_into().expect("the section has four command blocks")
 }
 
 #[test]
@@ -60,7 +61,7 @@ fn destroyed_cluster_is_recovered_from_the_bucket() {
         println!("{output}");
         output
     };
-    let [restore, recover] = runbook_commands();
+    let [restore, recover, ..] = runbook_commands();
     let started = Instant::now();
     let restored = enter(&restore);
     let running_after = started.elapsed();
@@ -99,4 +100,103 @@ fn destroyed_cluster_is_recovered_from_the_bucket() {
          {protected_after:.0?} and {} commands",
         commands.len()
     ));
+}
+
+#[test]
+#[ignore = "slow; see docs/proof.md"]
+fn gitops_cluster_is_protected_again_without_a_commit() {
+    let Some(scenario) = Scenario::start() else { return };
+    let Some(()) = or_skip(scenario.cluster().require_own()) else { return };
+    let Some(minio) = Minio::start(&scenario) else { return };
+    let guide = guide_blocks(&scenario, &minio);
+    let [create_key, secret, install, log_in, protect, _status, grant, ..] = &guide[..] else {
+        panic!("docs/start.md has other command blocks than this test runs: {guide:#?}");
+    };
+    let render = |block: &str, file: &str| {
+        block
+            .replace("helm install", "helm template --no-hooks")
+            .replace(" --wait", &format!(" > git/{file}"))
+    };
+    let sync = "for n in strongroom strongroom-agent; do kubectl create namespace $n || true; done
+                kubectl apply --server-side --field-manager gitops --force-conflicts -f git";
+    create_shop(&scenario);
+    scenario.run(&minio.with_credentials(&format!(
+        "mkdir git\n{create_key}{secret}{}{sync}
+         kubectl -n strongroom rollout status statefulset/strongroom\n{log_in}{}{sync}",
+        render(install, "coordinators.yaml"),
+        render(protect, "agent.yaml")
+    )));
+    let committed = scenario.run("sha256sum git/*");
+    scenario.await_backup_after(0);
+    scenario.run(grant);
+    let last = scenario.back_up_a_change()["sequence"].as_u64().expect("a number");
+    let read = format!("strongroom restore {CLUSTER}@{last} --from {BUCKET_URL} --to check");
+    scenario.until_output(&minio.with_credentials(&format!("{read} && echo done")), "done");
+
+    scenario.cluster().replace();
+    drop(minio);
+    let minio = Minio::start(&scenario).expect("it has started before");
+    let [_, recover, job, remove_job] = runbook_commands();
+    let image = scenario
+        .cluster()
+        .image
+        .values()
+        .replace("image.repository=", "")
+        .replace(",image.tag=", ":");
+    let log = scenario.run(&minio.with_credentials(&format!(
+        "sed -e 's|image: .*|image: {image}|; s|BACKUP_ID|{CLUSTER}@{last}|; s|BUCKET_URL|{BUCKET_URL}|' \
+             deploy/kubernetes/restore-job.yaml > restore-job.yaml
+         KEY_DIR=.config/strongroom BUCKET_ENV=bucket.env
+         env | grep -E '^AWS_(ACCESS|SECRET|ENDPOINT)' > $BUCKET_ENV\n{job}"
+    )));
+    println!("{log}");
+    assert_eq!(
+        scenario.json("kubectl -n strongroom-recovery get job cluster-restore")["status"]["succeeded"],
+        1
+    );
+    scenario.run(&remove_job);
+    assert_shop_runs(&scenario);
+
+    // The agent is back before the fleet, with the used token from Git.
+    scenario.defer("kubectl delete --ignore-not-found -f git");
+    scenario.run(sync);
+    scenario.until_output(
+        "kubectl -n strongroom-agent logs deployment/strongroom-agent",
+        "enrollment_failed",
+    );
+    let recovered = scenario.run(&minio.with_credentials(&format!(
+        "CLUSTER={CLUSTER}; for n in 1 2 3; do declare SHARE_$n=keys/share-$n-of-5.age; done
+         {} --old-fleet-is-off",
+        recover.trim_end()
+    )));
+    assert!(
+        recovered.contains("manifests unchanged") && !recovered.contains("helm "),
+        "{recovered}"
+    );
+    scenario.run(sync);
+    scenario.until_json("strongroom status", |status| {
+        let cluster = &status["clusters"][0];
+        cluster["newest_proved"]["sequence"].as_u64() > Some(last)
+            && cluster["verdict"]["protected"] == true
+    });
+
+    // In a second accident, only the agent's namespace is lost.
+    scenario.run(&format!("kubectl delete namespace strongroom-agent\n{sync}"));
+    let log = scenario.until_output(
+        "kubectl -n strongroom-agent logs deployment/strongroom-agent",
+        "enrollment_failed",
+    );
+    assert!(log.contains("cluster enroll NAME --again --shares"), "{log}");
+    scenario.run(&format!(
+        "strongroom cluster enroll {CLUSTER} --again --share=keys/share-{{1,2,3}}-of-5.age"
+    ));
+    scenario.run("kubectl -n strongroom-agent rollout status deployment/strongroom-agent");
+    let newest = scenario.back_up_a_change()["sequence"].as_u64().expect("a number");
+    scenario.run(&format!("strongroom restore {CLUSTER}@{newest} --to out"));
+    let findings = scenario.json("strongroom finding list");
+    assert!(
+        items(&findings).iter().all(|it| !it["kind"].to_string().contains("lineage")),
+        "{findings}"
+    );
+    assert_eq!(scenario.run("sha256sum git/*"), committed);
 }

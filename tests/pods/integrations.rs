@@ -43,11 +43,11 @@ fn pods_accept_sso_logins_and_send_notifications() {
     scenario.write("browser", format!("#!/bin/sh\n{browse}\n"));
     scenario.run("chmod +x browser");
     let login = scenario
-        .json(&format!("BROWSER=./browser strongroom login --sso {profile} --operator-dir ann"));
+        .json(&format!("BROWSER=./browser strongroom login --sso {profile} --user-dir ann"));
     assert!(login["role"] == "operator" && login["port_forward"].is_object(), "{login}");
 
     // Without a bucket, the first backup opens a finding.
     scenario.protect_cluster("");
     scenario.until_output(&control("webhook", "'{}'"), r#""kind":"backups-inside-cluster""#);
-    assert_eq!(scenario.json("strongroom cluster list --operator-dir ann")[0]["name"], CLUSTER);
+    assert_eq!(scenario.json("strongroom cluster list --user-dir ann")[0]["name"], CLUSTER);
 }

@@ -1,6 +1,6 @@
 //! Installs the Helm charts in a real Kubernetes cluster, and uses them as an administrator would.
 //!
-//! Only `start_page` runs by default. "Helm charts" in docs/proof.md explains how to run the rest.
+//! Only `start_page` and `teams` run by default. "Helm charts" in docs/proof.md explains how to run the rest.
 
 mod agent;
 mod bucket;
@@ -12,6 +12,7 @@ mod integrations;
 mod membership;
 mod scenario;
 mod start_page;
+mod teams;
 mod upgrade;
 mod values;
 mod workloads;

@@ -120,14 +120,14 @@ fn login_token_is_single_use() {
     let token = scenario.until_output(LOGIN_TOKEN, "strongroom-");
     scenario.run("strongroom login --namespace strongroom");
 
-    let second = scenario.attempt(&format!("strongroom login {token} --operator-dir two -o json"));
+    let second = scenario.attempt(&format!("strongroom login {token} --user-dir two -o json"));
     assert_eq!(second.error().0, "PERMISSION_DENIED", "{second:?}");
     scenario.until("the token's removal", || scenario.run(LOGIN_TOKEN).is_empty().then_some(()));
 
     // Other users log in with tokens from the admin.
     let token = scenario.json("strongroom user add alice --role viewer")["token"].clone();
     scenario.run(&format!(
-        "strongroom login {token} --operator-dir alice
-         strongroom status --operator-dir alice"
+        "strongroom login {token} --user-dir alice
+         strongroom status --user-dir alice"
     ));
 }

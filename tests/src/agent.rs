@@ -268,7 +268,7 @@ impl Agent {
     }
 
     /// Restores into `to` with this agent's cluster key. `which` holds extra arguments, such as
-    /// `--at TIME` or `--point ID`.
+    /// `--at TIME` or `--backup ID`.
     pub async fn restore(&self, which: &[&str], to: &Path) -> CliOutput {
         let (kek, to) = (self.kek(), to.to_owned());
         let mut arguments = vec!["restore", "--cluster", &self.cluster];

@@ -4,7 +4,9 @@ use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use client::backup::{ChangesRequest, ChangesView, FindRequest, FindView, NameFilter, PointKey};
+use client::backup::{
+    ChangesRequest, ChangesView, ContentQuery, FindRequest, FindView, NameFilter, PointKey,
+};
 use client::{Client, Result};
 use tokio::sync::watch;
 
@@ -43,7 +45,7 @@ impl FleetSearch for (ChangesRequest, NameFilter) {
     }
 }
 
-impl FleetSearch for FindRequest {
+impl FleetSearch for (FindRequest, Option<ContentQuery>) {
     type View = FindView;
 
     async fn run(
@@ -52,7 +54,7 @@ impl FleetSearch for FindRequest {
         keys: &[PointKey],
         on_cluster: impl FnMut(&dyn Fn() -> FindView) -> ControlFlow<()>,
     ) -> Result<FindView> {
-        client.find_progressively(self, keys, on_cluster).await
+        client.repository().search(&self.0, self.1.as_ref(), keys, on_cluster).await
     }
 }
 

@@ -1,6 +1,8 @@
 //! Turns findings and other problems into rows with links and actions. The actions depend only on a
 //! problem's kind and fields, never on its message.
 
+use std::collections::HashMap;
+
 use client::backup::DeletedNamespace;
 use client::datetime;
 use client::fleet::findings::FindingView;
@@ -17,6 +19,7 @@ use crate::text;
 
 /// Maximum number of namespaces of one finding that get their own button.
 const RESTORE_BUTTONS_MAX: usize = 6;
+const OTHERS_NAMED_MAX: usize = 8;
 /// The changes that explain a loss are listed from this long before its finding.
 const CHANGES_LEAD_MS: u64 = 3_600_000;
 
@@ -25,6 +28,8 @@ pub(crate) struct ProblemRow {
     pub(crate) severity: &'static str,
     pub(crate) title: Vec<ProseSpan>,
     pub(crate) cluster: Option<String>,
+    /// The other clusters that have the same problem.
+    pub(crate) others: Vec<String>,
     /// The finding's kind, subject and time. Empty for other problems.
     pub(crate) context: String,
     pub(crate) details: Vec<Vec<ProseSpan>>,
@@ -50,14 +55,23 @@ impl ProblemLink {
 }
 
 /// Builds the rows for the problems of the fleet or of a cluster. Findings about the same deleted
-/// namespaces share one.
+/// namespaces share one, and so do the clusters that have a problem of the same kind.
 pub(crate) fn rows<'a>(
     request: &PageRequest,
     problems: impl IntoIterator<Item = &'a HealthProblem>,
     deletions: &Deletions,
 ) -> Vec<ProblemRow> {
     let mut rows: Vec<ProblemRow> = Vec::new();
+    let mut first_of_kind = HashMap::<_, usize>::new();
     for problem in problems {
+        if let Some((cluster, kind)) = shared_kind(problem) {
+            let index = *first_of_kind.entry((problem.severity, kind)).or_insert(rows.len());
+            if let Some(row) = rows.get_mut(index).filter(|it| it.cluster.as_ref() != Some(cluster))
+            {
+                row.others.extend((!row.others.contains(cluster)).then(|| cluster.clone()));
+                continue;
+            }
+        }
         let (cluster, kind) = match &problem.cause {
             ProblemCause::Finding(finding) => {
                 let row = ProblemRow::of_finding(request, finding, deletions);
@@ -80,6 +94,16 @@ pub(crate) fn rows<'a>(
     rows
 }
 
+/// Returns the cluster and the kind of a problem that can share a row. Each loss needs its own buttons.
+fn shared_kind(problem: &HealthProblem) -> Option<(&String, &str)> {
+    match &problem.cause {
+        ProblemCause::Finding(it) if !it.is_data_loss() => Some((it.cluster.as_ref()?, &it.kind)),
+        ProblemCause::Verdict { cluster, kind } => Some((cluster, kind)),
+        ProblemCause::AgentStopped { cluster } => Some((cluster, "")),
+        _ => None,
+    }
+}
+
 /// Returns the task for the kind of a finding, or of a reason in a verdict.
 fn task(kind: &str) -> Option<(&'static str, &'static str)> {
     match kind {
@@ -94,11 +118,17 @@ fn task(kind: &str) -> Option<(&'static str, &'static str)> {
 }
 
 impl ProblemRow {
+    /// Returns how many of [`Self::others`] are named.
+    pub(crate) fn named_max(&self) -> usize {
+        self.others.len().min(OTHERS_NAMED_MAX)
+    }
+
     fn new(severity: &'static str, cluster: Option<&str>, title: &str, fix: &str) -> Self {
         Self {
             severity,
             title: spans(&text::capitalized(title), cluster),
             cluster: cluster.map(str::to_owned),
+            others: Vec::new(),
             context: String::new(),
             details: Vec::new(),
             fix: spans(fix, cluster),

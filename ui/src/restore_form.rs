@@ -113,7 +113,7 @@ pub(crate) fn url(backup: &str, args: &[String]) -> String {
         if !flag.starts_with("to-")
             && let Some(value) = all_args.next()
         {
-            form = form.with(if flag == "point" { "at" } else { flag }, value);
+            form = form.with(if flag == "backup" { "at" } else { flag }, value);
         }
     }
     // The form suggests a directory that does not exist yet.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashSet};
 
 use client::Error;
+use client::backup::item_title;
 use client::restore::{RestoreSummary, RestoreWrites, TargetSummary, UndoAction, UndoSummary};
 use point::diff::RenderedChange;
 use point::progress::{ReadinessState, ReadinessUpdate};
@@ -10,11 +11,16 @@ use point::restore::{ItemOutcome, RestoreAction, collapse_skipped};
 
 use crate::text;
 
+/// The kind of the items that have a readiness.
+const OBJECT: &str = "object";
+
 /// An item in the plan or the result.
 pub(crate) struct ItemRow<'a> {
     pub(crate) tone: &'static str,
     pub(crate) status: &'static str,
     pub(crate) path: &'a str,
+    /// The kind of the item's target, if it is known.
+    target: &'a str,
     pub(crate) note: String,
     pub(crate) diff: RenderedChange,
     /// Set if the user can choose whether the item is restored.
@@ -46,7 +52,15 @@ fn rows(target: &TargetSummary) -> Vec<ItemRow<'_>> {
         notes.dedup();
         notes.extend(item.rendered.note.clone());
         let (note, diff) = (notes.join("; "), item.rendered.clone().finished(false));
-        ItemRow { tone: text::tone(status), status, path: &item.path, note, diff, choice: None }
+        ItemRow {
+            tone: text::tone(status),
+            status,
+            path: &item.path,
+            target: target.kind,
+            note,
+            diff,
+            choice: None,
+        }
     });
     let reported = target.report.iter().flat_map(|report| &report.items).map(|item| {
         let (tone, status) = match item.outcome {
@@ -65,11 +79,20 @@ fn rows(target: &TargetSummary) -> Vec<ItemRow<'_>> {
 }
 
 impl<'a> ItemRow<'a> {
+    pub(crate) fn title(&self) -> String {
+        item_title(self.target, self.path)
+    }
+
+    fn at(self, target: &'a str) -> Self {
+        Self { target, ..self }
+    }
+
     fn without_diff(tone: &'static str, status: &'static str, path: &'a str, note: &str) -> Self {
         Self {
             tone,
             status,
             path,
+            target: "",
             note: note.to_owned(),
             diff: RenderedChange::default(),
             choice: None,
@@ -117,7 +140,7 @@ fn target_rows(target: &TargetSummary, is_confirmed: bool) -> Vec<ItemRow<'_>> {
         if others > 0 {
             row.note = format!("and {}: {}", text::count(others, "more item"), row.note);
         }
-        collapsed.push(row);
+        collapsed.push(row.at(target.kind));
     }
     collapsed
 }
@@ -128,12 +151,13 @@ pub(crate) fn plan_rows<'a>(
     left_out: &'a BTreeMap<String, String>,
 ) -> Vec<ItemRow<'a>> {
     let mut rows = summary_rows(preview, false);
+    let target = only_target(preview);
     for (path, pattern) in left_out {
         match rows.iter().position(|row| row.choice.is_some() && row.path == path.as_str()) {
             Some(at) => rows[at].note.insert_str(0, "This item cannot be left out; "),
             None => rows.push(ItemRow {
                 choice: Some(ItemChoice { index: 0, pattern, is_checked: false }),
-                ..ItemRow::without_diff("neutral", "left out", path, "")
+                ..ItemRow::without_diff("neutral", "left out", path, "").at(target)
             }),
         }
     }
@@ -155,14 +179,15 @@ pub(crate) fn result_rows<'a>(
     }
     let planned = preview.into_iter().flat_map(|preview| &preview.targets);
     let made = planned.zip(&result.targets).filter(|(planned, done)| planned.totals == done.totals);
-    for item in made.flat_map(|(planned, _)| &planned.differences) {
+    for (target, item) in made.flat_map(|(it, _)| it.differences.iter().map(|item| (it.kind, item)))
+    {
         let status = match item.action {
             RestoreAction::Create => "created",
             RestoreAction::Overwrite => "overwritten",
             RestoreAction::Adjust => "adjusted",
             _ => continue,
         };
-        rows.push(ItemRow::without_diff("good", status, &item.path, ""));
+        rows.push(ItemRow::without_diff("good", status, &item.path, "").at(target));
     }
     rows
 }
@@ -176,9 +201,13 @@ fn summary_rows(summary: &RestoreSummary, is_confirmed: bool) -> Vec<ItemRow<'_>
     let writes = summary.error.iter().filter_map(Error::writes).flat_map(RestoreWrites::items);
     for (state, item) in writes.filter(|(_, item)| !listed.contains(item.path.as_str())) {
         let tone = if state == "unknown" { "bad" } else { "good" };
-        rows.push(ItemRow::without_diff(tone, state, &item.path, ""));
+        rows.push(ItemRow::without_diff(tone, state, &item.path, "").at(only_target(summary)));
     }
     sorted(rows)
+}
+
+fn only_target(summary: &RestoreSummary) -> &'static str {
+    if let [only] = &summary.targets[..] { only.kind } else { "" }
 }
 
 fn sorted(mut rows: Vec<ItemRow<'_>>) -> Vec<ItemRow<'_>> {
@@ -196,19 +225,23 @@ pub(crate) fn readiness_row(item: &ReadinessUpdate, is_waiting: bool) -> ItemRow
         ReadinessState::Failed => ("bad", "failed"),
         ReadinessState::Unknown => ("neutral", "unknown"),
     };
-    ItemRow::without_diff(tone, status, &item.path, &item.reason)
+    ItemRow::without_diff(tone, status, &item.path, &item.reason).at(OBJECT)
 }
 
 /// Returns the rows of an undo. They report a change as made only if the whole undo succeeded.
 pub(crate) fn undo_rows(summary: &UndoSummary) -> Vec<ItemRow<'_>> {
     let is_done = summary.changed && summary.error.is_none();
-    let failed = summary.targets.iter().flat_map(|target| &target.failed);
-    let mut rows: Vec<_> =
-        failed.map(|item| ItemRow::without_diff("bad", "failed", &item.path, &item.note)).collect();
+    let failed =
+        summary.targets.iter().flat_map(|it| it.failed.iter().map(|item| (&it.target, item)));
+    let failed = failed
+        .map(|(target, it)| ItemRow::without_diff("bad", "failed", &it.path, &it.note).at(target));
+    let mut rows: Vec<_> = failed.collect();
     if summary.changed && !is_done {
         return rows;
     }
-    for item in summary.targets.iter().flat_map(|target| &target.plan) {
+    for (target, item) in
+        summary.targets.iter().flat_map(|it| it.plan.iter().map(|item| (&it.target, item)))
+    {
         let (tone, status) = match (item.action, is_done) {
             (UndoAction::Conflict, _) => ("bad", "conflict"),
             (UndoAction::Keep, false) => ("neutral", "keep"),
@@ -219,7 +252,10 @@ pub(crate) fn undo_rows(summary: &UndoSummary) -> Vec<ItemRow<'_>> {
             (UndoAction::Delete, true) => ("good", "deleted"),
             (UndoAction::Unchanged, _) => ("neutral", "unchanged"),
         };
-        rows.push(ItemRow::without_diff(tone, status, &item.path, &item.reason));
+        let mut row = ItemRow::without_diff(tone, status, &item.path, &item.reason).at(target);
+        // The page has no command that shows the rest of a truncated diff.
+        row.diff = RenderedChange::of(item.lines.clone());
+        rows.push(row);
     }
     sorted(rows)
 }

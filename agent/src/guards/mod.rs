@@ -67,7 +67,8 @@ async fn guard_loop(
     stop: &CancellationToken,
 ) -> Result<Infallible, BackupError> {
     let mut notes = GuardStateFile::load(env, &config.state_dir).await;
-    let mut guards = start_guards(config, followers, &notes, env, stop).await;
+    let host: Arc<dyn GuardHost> = Arc::new(service.clone());
+    let mut guards = start_guards(config, followers, &notes, &host, env, stop).await;
     points.listen(&guards, notes.known().proved_ms.map(LogTime::from_millis));
     // Wait for the session, because the guards' decisions depend on the newest backup.
     while service.cluster().is_none() {
@@ -84,7 +85,6 @@ async fn guard_loop(
             .extend(AGENT_FINDING_KINDS.map(|kind| ((kind.name.to_owned(), String::new()), None)));
     }
     let since = notes.known().since_ms.map_or_else(|| env.clock.now(), LogTime::from_millis);
-    let host: Arc<dyn GuardHost> = Arc::new(service.clone());
     let mut holds = holds::GuardHolds::default();
     loop {
         // A reload must not interrupt a restore, or come between a report and its record.
@@ -164,11 +164,12 @@ async fn start_guards(
     config: &Config,
     followers: &ChangeWatchers,
     notes: &GuardStateFile,
+    host: &Arc<dyn GuardHost>,
     env: &Env,
     stop: &CancellationToken,
 ) -> Vec<Box<dyn SourceGuard>> {
     let (config, followers, notes) = (config.clone(), followers.clone(), notes.guards());
-    let (inner, stop) = (env.clone(), stop.clone());
+    let (inner, host, stop) = (env.clone(), host.clone(), stop.clone());
     let beginning = move || {
         let of_source = |source: &SourceConfig| {
             source.settings.guards(&GuardContext {
@@ -178,6 +179,7 @@ async fn start_guards(
                 notes: &notes,
                 state_dir: &config.state_dir,
                 env: &inner,
+                host: &host,
                 stop: &stop,
             })
         };

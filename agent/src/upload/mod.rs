@@ -18,7 +18,7 @@ use proto::fleet_client::FleetClient;
 use proto::v1::backup_client::BackupClient;
 use proto::v1::upload_bundle_request::Part;
 use proto::v1::{self, UploadBundleBegin, UploadBundleRequest};
-use proto_types::{BundleId, Code};
+use proto_types::{BundleId, Code, lock};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
@@ -71,6 +71,8 @@ pub(crate) struct Uploader {
     pub(crate) lease: AgentUploadLease,
     pub(crate) limiter: BandwidthLimiter,
     pub(crate) waits: RetryLog,
+    /// The idle channels of [`Self::try_separately`], each with its address.
+    pub(crate) separate_channels: Mutex<Vec<(Channel, Arc<str>)>>,
 }
 
 impl Uploader {
@@ -79,23 +81,39 @@ impl Uploader {
     pub(crate) async fn upload(
         &self,
         file: &UploadFile,
+        is_begun: bool,
         sent: &(dyn Fn(u64) + Send + Sync),
     ) -> Result<Vec<u64>, ApiError> {
-        // No coordinator has any part of the bundle yet.
-        self.upload_from(file, 0, sent).await
+        self.upload_from(file, (!is_begun).then_some(0), sent).await
+    }
+
+    /// Like [`Self::upload`], but makes one attempt, on a connection that nothing else uses.
+    pub(crate) async fn try_separately(
+        &self,
+        file: &UploadFile,
+        sent: &(dyn Fn(u64) + Send + Sync),
+    ) -> Result<Vec<u64>, ApiError> {
+        let (_, address) = self.client.channel();
+        let idle = lock(&self.separate_channels).pop().filter(|(_, to)| *to == address);
+        let channel = idle.map_or_else(|| self.client.separate_channel(&address), |it| it.0);
+        let (handle, reached) = (Arc::new(open(file)?), Arc::default());
+        let route = (channel.clone(), &*address);
+        let holders = self.attempt(route, file, &handle, Some(0), &reached, sent).await?;
+        lock(&self.separate_channels).push((channel, address));
+        Ok(holders)
     }
 
     /// Has the current coordinator acknowledge a file that is already uploaded. The data is sent
     /// again only if it is missing.
     pub(crate) async fn reconfirm(&self, file: &UploadFile) -> Result<(), ApiError> {
-        self.upload_from(file, file.encrypted.bytes, &|_| ()).await.map(drop)
+        self.upload_from(file, Some(file.encrypted.bytes), &|_| ()).await.map(drop)
     }
 
-    /// Uploads a file. The first attempt starts at `offset`, and later ones query the offset.
+    /// Uploads a file. The first attempt starts at `offset` if that is known, and others query the offset.
     async fn upload_from(
         &self,
         file: &UploadFile,
-        offset: u64,
+        offset: Option<u64>,
         sent: &(dyn Fn(u64) + Send + Sync),
     ) -> Result<Vec<u64>, ApiError> {
         let clock = &self.client.env().clock;
@@ -107,7 +125,7 @@ impl Uploader {
         loop {
             let (channel, address) = self.client.channel();
             let reached = Arc::new(AtomicU64::new(0));
-            let known = (tries == 0).then_some(offset);
+            let known = offset.filter(|_| tries == 0);
             let attempt = self.attempt((channel, &address), file, &handle, known, &reached, sent);
             let error = match attempt.await {
                 Ok(holders) => {

@@ -27,8 +27,9 @@ pub(crate) fn measure(
     std::fs::create_dir_all(&source)?;
     data::make_noise(&source.join("noise"), data::LARGE_BYTES)?;
     let (mut wall, mut cpu) = (RunSamples::default(), RunSamples::default());
-    for run in 0..RUNS {
-        print_progress(&format!("1 GiB, run {} of {RUNS}", run + 1));
+    let runs = crate::runs(RUNS);
+    for run in 0..runs {
+        print_progress(&format!("1 GiB, run {} of {runs}", run + 1));
         // Use a new fleet for each run, so that no run leaves 3 GiB behind for the next.
         let fleet_directory = directory.join(format!("fleet-{run}"));
         let fleet = BenchFleet::start(program, &fleet_directory)?;

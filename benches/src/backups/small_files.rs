@@ -66,6 +66,7 @@ fn measure_files(
     data::make_small_files(&source, directories)?;
     let mut fleet = BenchFleet::start(program, &directory.join("fleet"))?;
     let mut results = SmallFileResults::default();
+    let runs = crate::runs(runs);
     for run in 0..runs {
         print_progress(&format!("{} small files, run {} of {runs}", 100 * directories, run + 1));
         // Use a new cluster and repository, so that each run starts with a real first backup.

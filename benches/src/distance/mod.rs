@@ -36,7 +36,7 @@ pub(crate) fn measure(
         print_progress("skipping the distance group: run `tests/peers/install minio`");
         return Ok(());
     }
-    let runs = if tenfold { 3 } else { 1 };
+    let runs = if tenfold { crate::runs(3) } else { 1 };
     let setup = DistanceSetup { program, restic: find_restic()?, work, runs };
     round_trips::measure(&setup, report)?;
     large_file::measure(&setup, tenfold, report)

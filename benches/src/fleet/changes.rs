@@ -15,7 +15,6 @@ use crate::progress::print_progress;
 use crate::report::figure::{BenchmarkReport, BetterDirection, Figure, RunSamples};
 use crate::strongroom::{BenchFleet, json};
 
-/// The usual number of clusters.
 pub(super) const CLUSTERS: usize = 300;
 const LIMIT_SECONDS: f64 = 2.0;
 const FIND_LIMIT_SECONDS: f64 = 3.0;
@@ -61,7 +60,7 @@ pub(super) fn measure(
         name: format!("changes_{clusters}_clusters").leak(),
         unit: "s",
         better: BetterDirection::Less,
-        target: (clusters == CLUSTERS).then_some(1.0),
+        target: Some(1.0),
         peer_name: "limit",
         how: "",
         note: "every cluster is pinned and has one new backup; decrypted with the recovery key",
@@ -88,7 +87,7 @@ fn measure_find(fleet: &BenchFleet, clusters: usize, report: &mut BenchmarkRepor
         name: format!("find_{clusters}_clusters").leak(),
         unit: "s",
         better: BetterDirection::Less,
-        target: (clusters == CLUSTERS).then_some(1.0),
+        target: Some(1.0),
         peer_name: "limit",
         how: "",
         note: "every cluster is pinned and has four backups; decrypted with the recovery key",

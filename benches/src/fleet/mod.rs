@@ -24,6 +24,7 @@ use anyhow::Result;
 use proto_types::ByteCount;
 use tokio::runtime::Runtime;
 
+pub(crate) use self::retention::year::kept_files;
 use crate::etcd::{self, EtcdBinaries};
 use crate::memory::MemoryPeaks;
 use crate::progress::print_progress;
@@ -174,18 +175,12 @@ pub(crate) fn measure_access(
 pub(crate) fn measure_changes(
     program: &StrongroomBinary,
     work: &Path,
-    tenfold: bool,
     report: &mut BenchmarkReport,
 ) -> Result<()> {
     let directory = work.join("changes");
-    for clusters in
-        std::iter::once(changes::CLUSTERS).chain(tenfold.then_some(10 * changes::CLUSTERS))
-    {
-        let (runtime, fleet) = start_empty(program, &directory)?;
-        changes::measure(&runtime, &fleet, clusters, report)?;
-        end(fleet, &directory)?;
-    }
-    Ok(())
+    let (runtime, fleet) = start_empty(program, &directory)?;
+    changes::measure(&runtime, &fleet, changes::CLUSTERS, report)?;
+    end(fleet, &directory)
 }
 
 fn start_empty(program: &StrongroomBinary, directory: &Path) -> Result<(Runtime, BenchFleet)> {

@@ -12,21 +12,20 @@ use serde_json::{Value, json};
 use super::load::NAMESPACE;
 use crate::data::small_text;
 
-const RELEASES: usize = 200;
-const REVISIONS: u64 = 10;
+pub(super) const REVISIONS: u64 = 10;
 /// Number of templates in each chart.
 const TEMPLATES: usize = 5;
 
 /// Returns one Secret for each revision of each release.
-pub(super) fn secrets() -> Result<Vec<Value>> {
+pub(super) fn secrets(releases: usize) -> Result<Vec<Value>> {
     let revisions = |release| (1..=REVISIONS).map(move |revision| secret(release, revision));
-    (0..RELEASES).flat_map(revisions).collect()
+    (0..releases).flat_map(revisions).collect()
 }
 
 /// Returns the Secret of one revision. Revisions differ in one value and in their metadata.
-fn secret(release: usize, revision: u64) -> Result<Value> {
+pub(super) fn secret(release: usize, revision: u64) -> Result<Value> {
     let name = format!("release-{release:03}");
-    let status = if revision == REVISIONS { "deployed" } else { "superseded" };
+    let status = if revision >= REVISIONS { "deployed" } else { "superseded" };
     let (mut templates, mut manifest) = (Vec::new(), format!("# image tag: 1.{revision}\n"));
     for number in release * TEMPLATES..(release + 1) * TEMPLATES {
         let (path, text) = (format!("templates/{number}.yaml"), small_text(number, 0));

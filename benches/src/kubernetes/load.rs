@@ -32,8 +32,13 @@ fn collection(plural: &str) -> String {
 
 /// Returns a deterministic object of 1 to 4 KiB.
 fn object(number: usize) -> Value {
+    version(number, 0)
+}
+
+/// Returns an object as it is after a round of changes.
+pub(super) fn version(number: usize, round: u64) -> Value {
     let kind = if number.is_multiple_of(2) { "ConfigMap" } else { "Secret" };
-    let text = small_text(number, 0);
+    let text = small_text(number, round);
     let field = if kind == "Secret" { "stringData" } else { "data" };
     json!({"apiVersion": "v1", "kind": kind,
         "metadata": {"name": format!("object-{number:05}"), "namespace": NAMESPACE,
@@ -109,6 +114,24 @@ impl<'a> KubernetesLoad<'a> {
     /// Fails unless exactly `expected` objects exist.
     pub(super) fn require(&self, expected: usize) -> Result<()> {
         self.list(expected).map(drop)
+    }
+
+    /// Returns all objects, as JSON of the API server.
+    pub(super) fn objects(&self) -> Result<Vec<Value>> {
+        let mut objects = Vec::new();
+        for plural in ["configmaps", "secrets"] {
+            let request = Request::new(collection(plural)).list(&ListParams::default())?;
+            let mut list: Value =
+                self.server.runtime.block_on(self.server.client.request(request))?;
+            objects.append(list["items"].as_array_mut().context("the list has no items")?);
+        }
+        Ok(objects)
+    }
+
+    pub(super) fn delete_secret(&self, secret: &Value) -> Result<()> {
+        let name = secret["metadata"]["name"].as_str().unwrap_or_default();
+        let request = Request::new(collection("secrets")).delete(name, &Default::default())?;
+        Ok(self.server.runtime.block_on(self.server.client.request_text(request)).map(drop)?)
     }
 
     /// Deletes all objects.

@@ -2,8 +2,11 @@
 //! etcd. They compare a backup with a plain list, and a restore with `kubectl` and plain applies.
 //! They also measure the agent's memory use and its activity while idle.
 
+pub(crate) mod content_search;
+pub(crate) mod continuous;
 mod helm_releases;
 mod load;
+pub(crate) mod month;
 mod server;
 mod storage;
 
@@ -92,8 +95,9 @@ pub(crate) fn measure(
     measure_open(&fleet, "kube-0", report)?;
     let agent = fleet.enroll_with("kube-restored", &source(false))?;
     fleet.backup(&agent)?;
-    for run in 0..RUNS {
-        print_progress(&format!("kubernetes, restore {} of {RUNS}", run + 1));
+    let runs = crate::runs(RUNS);
+    for run in 0..runs {
+        print_progress(&format!("kubernetes, restore {} of {runs}", run + 1));
         let clear = || {
             load.remove()?;
             files::sync_and_warm_cache(&directory)

@@ -38,6 +38,13 @@ impl BenchApiServer {
     pub(super) fn lists(&self) -> u64 {
         self.runtime.block_on(self.server.lists())
     }
+
+    /// Returns the number of list requests, and of other reads of Secrets and ConfigMaps.
+    pub(super) fn reads(&self) -> u64 {
+        let is_data = |it: &str| it.contains("\"secrets\"") || it.contains("\"configmaps\"");
+        let gets = self.server.requests(|it| it.contains("verb=\"GET\"") && is_data(it));
+        self.lists() + self.runtime.block_on(gets)
+    }
 }
 
 async fn client(kubeconfig: &Path) -> Result<kube::Client> {

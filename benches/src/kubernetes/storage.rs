@@ -58,7 +58,7 @@ pub(crate) fn measure_storage(
                 ("kubernetes_stored_bytes_generated", None)
             }
             ClusterContent::HelmReleases => {
-                KubernetesLoad::new(&server)?.apply_objects(&helm_releases::secrets()?)?;
+                KubernetesLoad::new(&server)?.apply_objects(&helm_releases::secrets(200)?)?;
                 ("kubernetes_stored_bytes_helm_releases", None)
             }
         };
@@ -97,6 +97,11 @@ fn archive_size(list: &Value, restored: &Path) -> Result<u64> {
         objects.extend(restored.join(&path).exists().then(|| (path, object.to_string())));
     }
     crate::progress::print_progress(&format!("archiving {} objects", objects.len()));
+    tar_gz_size(objects)
+}
+
+/// Returns the size of a tar.gz of these paths and contents.
+pub(super) fn tar_gz_size(objects: impl IntoIterator<Item = (String, String)>) -> Result<u64> {
     let mut archive = tar::Builder::new(GzEncoder::new(Vec::new(), Compression::default()));
     for (path, json) in objects {
         let mut header = tar::Header::new_gnu();

@@ -49,10 +49,11 @@ pub(crate) fn value_kind(verb: &str, option: &Arg) -> Option<ArgValueKind> {
         (_, _, "signing_key") => file(&[K::SigningKey]),
         (_, _, "share") => file(&[K::Share, K::Age]),
         (_, _, "identity") => file(&[K::Identity, K::Age]),
-        (_, "cluster enroll", "recovery_key") => file(&[K::RecoveryPublic, K::RecoveryKey]),
+        (_, "cluster enroll" | "fleet init", "recovery_key") => {
+            file(&[K::RecoveryPublic, K::RecoveryKey])
+        }
         (_, _, "recovery_pub") | ("cluster", _, "recovery_key") => file(&[K::RecoveryPublic]),
-        (_, "operator add" | "operator profile", "recovery_key") => file(&[K::RecoveryPublic]),
-        (_, "fleet init", "recovery_key") => file(&[K::RecoveryPublic, K::RecoveryKey]),
+        (_, "user add" | "user profile", "recovery_key") => file(&[K::RecoveryPublic]),
         (_, _, "recovery_key") => file(&[K::RecoveryKey]),
         (_, "fleet recover", "from" | "bucket_at") => None,
         (_, _, "bucket_at") => Some(ArgValueKind::BucketTime),

@@ -2,20 +2,34 @@
 
 use std::fmt::Write;
 
-use clap::Command;
+use clap::{Arg, Command};
 
 /// Listed first, each with its summary.
-const EVERYDAY: [&str; 15] = [
-    "status", "ui", "backup", "restore", "undo", "open", "find", "changes", "cluster", "finding",
-    "explain", "policy", "agent", "key", "dev",
+const EVERYDAY: [&str; 17] = [
+    "login", "status", "ui", "backup", "restore", "undo", "open", "find", "history", "changes",
+    "cluster", "finding", "explain", "policy", "agent", "key", "dev",
 ];
 
 /// Listed by name only. A command that is in no list appears under "Other".
 const GROUPS: [(&str, &[&str]); 4] = [
     ("Fleet tasks", &["drill", "report", "task", "pending"]),
     ("Control plane", &["fleet", "coordinator", "node", "snapshot"]),
-    ("Users and audit", &["login", "operator", "access", "audit"]),
+    ("Users and audit", &["user", "access", "audit"]),
     ("Backup sources", &["source", "vault", "consul", "neuvector"]),
+];
+
+/// The flags of `restore` that come before its sections.
+const RESTORE_FLAGS: [&str; 10] = [
+    "at",
+    "namespace",
+    "to_kubernetes",
+    "context",
+    "to",
+    "on_conflict",
+    "dry_run",
+    "diff",
+    "from",
+    "shares",
 ];
 
 /// Replaces the spaces of an example while clap wraps the help text.
@@ -24,6 +38,11 @@ const NO_BREAK_SPACE: &str = "\u{a0}";
 /// Applies the layout to the top-level command.
 pub(crate) fn lay_out(root: Command) -> Command {
     let overview = overview(&root);
+    let promote = |flag: Arg| match RESTORE_FLAGS.iter().position(|id| flag.get_id() == id) {
+        Some(place) => flag.help_heading(None).display_order(place),
+        None => flag,
+    };
+    let root = root.mut_subcommand("restore", |restore| restore.mut_args(promote));
     root.override_help(overview).mut_subcommands(keep_examples_unwrapped)
 }
 
@@ -61,8 +80,6 @@ fn overview(root: &Command) -> String {
     let visible = root.get_subcommands().filter(|command| !command.is_hide_set());
     let other: Vec<&str> = visible.map(Command::get_name).filter(|name| !is_listed(name)).collect();
     let mut write_group = |title: &str, names: &[&str]| {
-        let commands = names.iter().filter_map(|name| root.find_subcommand(name));
-        let names: Vec<String> = commands.map(name_with_alias).collect();
         let _ = writeln!(text, "  {title:<16} {}", names.join(", "));
     };
     for (title, names) in GROUPS {
@@ -83,11 +100,4 @@ fn overview(root: &Command) -> String {
     text + "  -V, --version             Print the version\n\n\
             Run `strongroom COMMAND --help` for the flags and examples of a command.\n\
             Run `strongroom explain exit-codes` for the exit codes.\n"
-}
-
-fn name_with_alias(command: &Command) -> String {
-    match command.get_visible_aliases().next() {
-        Some(alias) => format!("{} (alias: {alias})", command.get_name()),
-        None => command.get_name().to_owned(),
-    }
 }

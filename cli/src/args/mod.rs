@@ -70,12 +70,12 @@ pub enum Command {
     Policy(crate::commands::policy::PolicyCommand),
     /// Log in to a fleet with a token, or as the first admin
     ///
-    /// Writes your credentials to the --operator-dir directory. If the coordinators have only
+    /// Writes your credentials to the --user-dir directory. If the coordinators have only
     /// in-cluster addresses, this and all later commands reach them by Kubernetes port forwarding.
     /// Without a token or a namespace, checks your existing credentials.
     Login(crate::commands::users::login::LoginArgs),
     /// Add, list and revoke users
-    #[command(subcommand, visible_alias = "user")]
+    #[command(subcommand, name = "user", alias = "operator")]
     Operator(operator::OperatorCommand),
     /// Let users decrypt backups with their own keys
     #[command(subcommand)]
@@ -99,8 +99,12 @@ pub enum Command {
     Task(crate::commands::fleet_tasks::task::TaskCommand),
     /// List changes across clusters, newest first
     Changes(crate::commands::changes::ChangesArgs),
-    /// Find objects and files by name in all backups, even deleted ones
+    /// Search all backups by name or content, even for deleted objects
     Find(Box<crate::commands::find::FindArgs>),
+    /// Show every version of an object or file
+    ///
+    /// With -o wide, also prints the command that restores each version.
+    History(backup::history::HistoryArgs),
     /// Restore a backup, or selected objects and files from it
     Restore(Box<restore::RestoreArgs>),
     /// Reverse this machine's last restore, or an earlier one
@@ -169,6 +173,7 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> ParseOutcome {
     for argument in arguments.iter_mut().take_while(|argument| **argument != "--") {
         *argument = expand_tilde(std::mem::take(argument), &home);
     }
+    move_cluster_flag(&mut arguments);
     match try_parse_cli(&arguments) {
         Ok(cli) => ParseOutcome::Run(Box::new(cli)),
         Err(error) if !error.use_stderr() => ParseOutcome::Print(help::render(&error)),
@@ -181,6 +186,33 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> ParseOutcome {
         }
         Err(error) => usage_error(&error, &arguments),
     }
+}
+
+/// Turns `cluster VERB ... --cluster NAME` into `cluster VERB NAME ...`, so that these commands accept
+/// the flag as all others do.
+fn move_cluster_flag(arguments: &mut Vec<OsString>) {
+    let is_flag = |it: &OsString| it.to_string_lossy().split('=').next() == Some("--cluster");
+    let Some(flag) = arguments.iter().position(is_flag) else { return };
+    let Some(group) = arguments[..flag].iter().position(|it| it == "cluster") else { return };
+    let Ok(before) = command().ignore_errors(true).try_get_matches_from(&arguments[..flag]) else {
+        return;
+    };
+    let verb = before.subcommand_matches("cluster").and_then(clap::ArgMatches::subcommand_name);
+    let root = Cli::command();
+    let verb = verb.and_then(|verb| root.find_subcommand("cluster")?.find_subcommand(verb));
+    let names = verb.and_then(|verb| verb.get_positionals().next()?.get_value_names());
+    if names.is_none_or(|names| names[0] != "CLUSTER") || group + 2 > flag {
+        return;
+    }
+    let name = match arguments[flag].to_string_lossy().split_once('=') {
+        Some((_, name)) => name.into(),
+        None if flag + 1 < arguments.len() => arguments.remove(flag + 1),
+        None => return,
+    };
+    arguments.remove(flag);
+    let is_verb = |it: &OsString| verb.is_some_and(|verb| it == verb.get_name());
+    let at = arguments[group..].iter().position(is_verb).unwrap_or(1);
+    arguments.insert(group + at + 1, name);
 }
 
 /// Expands a leading `~`, which shells do not do in `--to=~/restored` or inside quotes.

@@ -115,10 +115,7 @@ fn parses_without(
 
 #[test]
 fn an_option_is_rejected_without_its_required_option() {
-    let mut all = Vec::new();
-    let mut command = Cli::command();
-    command.build();
-    collect_leaf_commands(&command, &["strongroom".to_owned()], &mut all);
+    let all = leaf_commands();
     assert!(all.len() > 60, "{}", all.len());
     let (mut unguarded, mut needs) = (Vec::new(), 0);
     for verb in &all {
@@ -187,27 +184,73 @@ fn a_command_without_the_separator_gets_a_tip() {
     }
 }
 
+fn leaf_commands() -> Vec<LeafCommand> {
+    let (mut command, mut all) = (Cli::command(), Vec::new());
+    command.build();
+    collect_leaf_commands(&command, &["strongroom".to_owned()], &mut all);
+    all
+}
+
 #[test]
 fn a_cluster_is_an_argument_or_a_flag() {
-    for command in [
-        "backup export --out file",
-        "backup list",
-        "backup now",
-        "backup show",
-        "drill",
-        "finding clear --kind kind",
-        "finding list",
-        "open",
-        "task list",
-    ] {
-        for (cluster, is_valid) in
-            [("harbour", true), ("--cluster harbour", true), ("harbour --cluster quay", false)]
-        {
-            let line = format!("strongroom {command} {cluster}");
-            let words: Vec<OsString> = line.split(' ').map(OsString::from).collect();
-            assert_eq!(try_parse_cli(&words).is_ok(), is_valid, "{line}");
+    let mut tested = 0;
+    for command in leaf_commands() {
+        let first = command.options.iter().find(|it| it.is_positional());
+        let name = first.and_then(|it| it.get_value_names()).map(|names| names[0].as_str());
+        if !name.is_some_and(|name| name.starts_with("CLUSTER") && name != "CLUSTER@NUMBER") {
+            continue;
+        }
+        let command = command.words.join(" ");
+        let rest = match &command["strongroom ".len()..] {
+            "backup export" => "--out file",
+            "finding clear" => "--kind kind",
+            "cluster label" => "a=b",
+            "cluster register" => "--signing-key file",
+            _ => "",
+        };
+        for cluster in ["harbour", "--cluster harbour", "--cluster=harbour"] {
+            let line = format!("{command} {cluster} {rest}");
+            let ParseOutcome::Run(cli) = parse(line.split_whitespace().map(OsString::from)) else {
+                panic!("{line} was refused");
+            };
+            assert!(format!("{:?}", cli.command).contains("\"harbour\""), "{line}");
+        }
+        // `restore` and `label` report this when they run.
+        let line = format!("{command} harbour {rest} --cluster quay");
+        let both = parse(line.split_whitespace().map(OsString::from));
+        assert!(
+            command.ends_with("restore")
+                || command.ends_with("label")
+                || matches!(both, ParseOutcome::Refused(..)),
+            "{line}"
+        );
+        tested += 1;
+    }
+    assert!(tested > 25, "{tested}");
+}
+
+#[test]
+fn a_flag_takes_a_value_everywhere_or_nowhere() {
+    let mut seen = std::collections::BTreeMap::new();
+    for command in leaf_commands() {
+        for (long, flag) in command.options.iter().filter_map(|it| Some((it.get_long()?, it))) {
+            let here = (flag.get_action().takes_values(), command.words.join(" "));
+            let first = seen.entry(long.to_owned()).or_insert(here.clone());
+            assert_eq!(first.0, here.0, "--{long} in `{}` and `{}`", first.1, here.1);
+            let aliases = flag.get_visible_aliases().unwrap_or_default();
+            assert!(aliases.is_empty(), "--{long} has two spellings");
         }
     }
+}
+
+#[test]
+fn restore_help_starts_with_ten_flags() {
+    let error = command().term_width(80).try_get_matches_from(["strongroom", "restore", "--help"]);
+    let help = help::render(&error.unwrap_err());
+    let (first, _) = help.split_once("\nBackup selection:").unwrap();
+    let flags = first.lines().filter(|line| line.len() > 8 && line[6..].starts_with("--"));
+    assert_eq!(flags.filter(|line| !line.contains("--help")).count(), 10, "{first}");
+    assert!(first.lines().count() <= 40, "{first}");
 }
 
 /// The values in a finding's commands that only the user can supply.

@@ -1,14 +1,16 @@
 //! `strongroom changes`: shows which backed-up files and objects changed in one or more clusters
 //! since a point in time.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
 
 use clap::Args;
 use client::backup::{
     BurstView, ChangeView, ChangesRequest, ChangesView, ClusterChangesView, ErrorView, GroupView,
-    UnreadView,
+    NameFilter, NamespaceDeletionView, UnreadView,
 };
-use client::datetime::TimeArgumentUsage;
+use client::datetime::{BEFORE_DELETION, TimeArgumentUsage};
+use client::shell::restore_command;
 use client::{Error, Result};
 use point::history::ItemChangeKind;
 use point::text::escape::plain;
@@ -56,6 +58,15 @@ pub struct ChangesArgs {
     bucket: BucketArgs,
     #[command(flatten)]
     items: ItemArgs,
+    /// Show only items whose name matches: part of a name, a glob or KIND/NAME
+    #[arg(long, value_name = "PATTERN")]
+    name: Option<String>,
+    /// Show only objects of this kind, such as secret or deploy; separate several with commas
+    #[arg(long, value_name = "KIND", value_delimiter = ',')]
+    kind: Vec<String>,
+    /// Show only deletions
+    #[arg(long)]
+    deleted: bool,
     /// Include routine changes: file timestamps, NeuVector counters, and the raw bytes of Vault
     /// and Consul snapshots
     #[arg(long)]
@@ -90,24 +101,40 @@ pub(crate) async fn run(arguments: &ChangesArgs, context: &Context) -> Result<()
         all: arguments.all,
         lines: arguments.lines.options(),
     };
-    let view = context.session.repository()?.changes(&request, &keys).await?;
-    context.screen.show(&view, |view| describe(view, &arguments.lines))?;
+    let names = NameFilter {
+        pattern: arguments.name.clone().unwrap_or_default(),
+        kinds: arguments.kind.clone(),
+        only_deleted: arguments.deleted,
+    };
+    // Programs, and users who ask for everything, get each change separately.
+    let is_feed = !context.screen.is_json() && !arguments.lines.full;
+    let (repository, go_on) =
+        (context.session.repository()?, |_: &dyn Fn() -> ChangesView| ControlFlow::Continue(()));
+    let view = repository.filtered_changes(&request, &names, is_feed, &keys, go_on).await?;
+    let bucket = context.session.bucket().map(|it| client::shell::bucket_args(it.url(), it.time()));
+    let key_args =
+        Some(arguments.keys.to_args()).filter(|it| it.len() == 1).unwrap_or_default().concat();
+    let key_args = [bucket.unwrap_or_default(), key_args].concat();
+    context.screen.show(&view, |view| describe(view, &arguments.lines, &key_args))?;
     view.incomplete.map_or(Ok(()), Err)?;
     let clusters: Vec<&str> = request.clusters.iter().map(String::as_str).collect();
     context.require_complete_catalog(&clusters)
 }
 
-fn describe(view: &ChangesView, lines: &DiffOutputArgs) -> String {
+/// `flags` are added to the restore commands.
+fn describe(view: &ChangesView, lines: &DiffOutputArgs, flags: &[String]) -> String {
     let most = if lines.full { usize::MAX } else { LISTED_MAX };
-    let mut text: String =
-        view.groups.iter().map(|group| describe_group(group, most) + "\n").collect();
-    let changes: usize = view.groups.iter().map(|of| of.changes.len() * of.clusters.len()).sum();
+    let deletions = view.deleted_namespaces.iter().map(|it| describe_deletion(it, flags));
+    let groups = view.groups.iter().map(|group| describe_group(group, most));
+    let mut text: String = deletions.chain(groups).map(|it| it + "\n").collect();
+    let changes = view.groups.iter().map(|of| of.changes.len() * of.clusters.len());
+    let changes = changes.sum::<usize>() + view.deleted_namespaces.len();
     let read = view.clusters.iter().filter(|cluster| cluster.error.is_none()).count();
     let of = if read < view.clusters.len() { format!("{read} of ") } else { String::new() };
     text.push_str(&format!(
         "{} in {}; {of}{} read\n",
         count(changes as u64, "change"),
-        count(view.groups.len() as u64, "group"),
+        count((view.groups.len() + view.deleted_namespaces.len()) as u64, "group"),
         count(view.clusters.len() as u64, "cluster"),
     ));
     if view.left_out > 0 {
@@ -130,10 +157,22 @@ fn describe(view: &ChangesView, lines: &DiffOutputArgs) -> String {
             "changes in these sources appear only after the next scheduled or manual backup";
         text.push_str(&format!("{message}: {}\n", plain(&late)));
     }
-    for of in &view.clusters {
-        text.push_str(&cluster_notes(&of.cluster, &of.notes, &of.unread, of.error.as_ref()));
-    }
-    text
+    let gaps =
+        view.clusters.iter().map(|of| (&*of.cluster, &*of.notes, &*of.unread, of.error.as_ref()));
+    text + &cluster_notes(gaps, most)
+}
+
+fn describe_deletion(deletion: &NamespaceDeletionView, flags: &[String]) -> String {
+    let NamespaceDeletionView { cluster, name, at_local, objects, .. } = deletion;
+    let backup = match &deletion.last_point {
+        Some(backup) => vec![backup.clone()],
+        None => vec![cluster.clone(), "--at".to_owned(), BEFORE_DELETION.to_owned()],
+    };
+    let command = restore_command(&[&backup[..], &deletion.restore_args].concat(), flags);
+    let (objects, command) = (count(*objects as u64, "object"), plain(&command));
+    let title =
+        plain(&format!("{at_local}  {cluster}  namespace {name} was deleted with {objects}"));
+    format!("{title}\n  To restore it: {command}\n")
 }
 
 /// Returns a line with the label and up to `most` of the names, or nothing if there are none.
@@ -146,20 +185,31 @@ pub(super) fn cluster_names(label: &str, names: &[&str], most: usize) -> String 
     format!("{label}: {}{more}\n", plain(&names[..names.len().min(most)].join(", ")))
 }
 
-/// Returns the lines that report the missing information of one cluster.
-pub(super) fn cluster_notes(
-    cluster: &str,
-    notes: &[String],
-    unread: &[UnreadView],
-    error: Option<&ErrorView>,
+/// Returns the lines that report the missing information of clusters. Clusters with the same line
+/// share it, and up to `most` of them are named.
+pub(super) fn cluster_notes<'a>(
+    clusters: impl Iterator<Item = (&'a str, &'a [String], &'a [UnreadView], Option<&'a ErrorView>)>,
+    most: usize,
 ) -> String {
-    let unread = unread.chunk_by(|one, other| one.reason == other.reason).map(|run| {
-        let more = (run.len() > 1).then(|| format!(" and {} older", run.len() - 1));
-        format!("NOT READ: {}{}: {}", run[0].point, more.unwrap_or_default(), run[0].reason)
+    let mut lines: BTreeMap<String, (usize, Vec<&str>)> = BTreeMap::new();
+    for (cluster, notes, unread, error) in clusters {
+        let unread = unread.chunk_by(|one, other| one.reason == other.reason).map(|run| {
+            let more = (run.len() > 1).then(|| format!(" and {} older", run.len() - 1));
+            format!("NOT READ: {}{}: {}", run[0].point, more.unwrap_or_default(), run[0].reason)
+        });
+        let error = error.map(|of| format!("NOT READ: {}: {}", of.code, of.message));
+        for line in notes.iter().cloned().chain(unread).chain(error) {
+            let place = lines.len();
+            lines.entry(line).or_insert((place, Vec::new())).1.push(cluster);
+        }
+    }
+    let mut lines = Vec::from_iter(lines);
+    lines.sort_by_key(|(_, (place, _))| *place);
+    let text = lines.iter().map(|(line, (_, names))| match names[..] {
+        [cluster] => plain(&format!("{cluster}: {line}")) + "\n",
+        _ => cluster_names(&plain(line), names, most),
     });
-    let error = error.map(|of| format!("NOT READ: {}: {}", of.code, of.message));
-    let lines = notes.iter().cloned().chain(unread).chain(error);
-    lines.map(|line| plain(&format!("{cluster}: {line}")) + "\n").collect()
+    text.collect()
 }
 
 fn describe_group(view: &GroupView, most: usize) -> String {
@@ -182,9 +232,17 @@ fn describe_group(view: &GroupView, most: usize) -> String {
         }
     };
     let has_several = view.changes.iter().any(|of| of.point != view.changes[0].point);
-    for ChangeView { path, change, said: time_range, attribution, told: rendered, .. } in
-        view.changes.iter().take(most)
+    for ChangeView {
+        path,
+        change,
+        said: time_range,
+        attribution,
+        told: rendered,
+        helm_summary,
+        ..
+    } in view.changes.iter().take(most)
     {
+        let path = helm_summary.as_ref().unwrap_or(path);
         let sign = match change {
             ItemChangeKind::Added => '+',
             ItemChangeKind::Deleted => '-',

@@ -14,7 +14,6 @@ use client::restore::{ObjectQuery, RestoreRequest, before_deletion};
 use client::{Error, Result};
 use point::point_store::PointSelector;
 use rustix::process::Signal;
-use tokio::process::Command;
 
 use super::flags::bucket_args::{
     BucketTimeArgs, bucket_url, conflicts_with_file, no_backup_selected,
@@ -22,18 +21,9 @@ use super::flags::bucket_args::{
 use super::flags::key_args::KeyArgs;
 use crate::context::Context;
 use crate::process::child::{self, ChildEnding};
+use crate::process::pinned_shell;
 use crate::process::signals::FatalSignals;
 use crate::terminal::observer::{claim_interrupts, release_leases};
-
-/// Variables that override the kubeconfig, and could send a client to a live cluster.
-const OVERRIDING_VARIABLES: [&str; 6] = [
-    "KUBERNETES_MASTER",
-    "HELM_KUBEAPISERVER",
-    "HELM_KUBECAFILE",
-    "HELM_KUBECONTEXT",
-    "HELM_KUBETLS_SERVER_NAME",
-    "HELM_KUBETOKEN",
-];
 
 /// Arguments of `open`.
 #[derive(Debug, Args)]
@@ -194,16 +184,11 @@ async fn run_command(
     file.and_then(|mut file| file.write_all(server.kubeconfig.as_bytes()))
         .map_err(|error| Error::io("write", &kubeconfig, &error))?;
 
-    let shell = std::env::var_os("SHELL").filter(|it| !it.is_empty()).unwrap_or("/bin/sh".into());
-    let program = arguments.command.first().unwrap_or(&shell);
-    let mut command = Command::new(program);
-    command.args(arguments.command.iter().skip(1)).kill_on_drop(true);
-    command.env("KUBECONFIG", &kubeconfig).env("KUBECACHEDIR", directory.path().join("cache"));
-    for name in OVERRIDING_VARIABLES {
-        command.env_remove(name);
-    }
+    let mut command = pinned_shell::command(&arguments.command, directory.path(), &server.backup)
+        .map_err(|error| Error::io("write to", directory.path(), &error))?;
+    let program = command.kill_on_drop(true).as_std().get_program().to_owned();
     print_introduction(arguments, &server, context);
-    let failed = |error: std::io::Error| Error::io("run", Path::new(program), &error);
+    let failed = |error: std::io::Error| Error::io("run", Path::new(&program), &error);
     let mut running = command.spawn().map_err(|error| {
         failed(error).with_remedy(
             "check that the program is installed and in PATH. Pass its arguments as separate \
@@ -233,17 +218,13 @@ fn print_introduction(arguments: &OpenArgs, server: &BackupApiServer, context: &
     let (backup, screen) = (&server.backup, &context.screen);
     let time = datetime::local(server.committed, context.now.time_zone());
     screen.note(&format!(
-        "serving {backup} of {time}, read-only. Backups lack status, creation times and generated \
-         objects, such as most Pods"
+        "serving {backup} of {time}, read-only. Backups lack status and generated objects, \
+         such as most Pods"
     ));
     if !arguments.include_secrets {
         screen.note("secret values are hidden. To see them or to use Helm, pass --include-secrets");
     }
     if arguments.command.is_empty() {
-        screen.note(&format!(
-            "starting a shell; exit it to close the backup. If your shell's startup files set \
-             KUBECONFIG, kubectl uses a live cluster instead: check that `kubectl config \
-             current-context` prints {backup}"
-        ));
+        screen.note("starting a shell; exit it to close the backup");
     }
 }

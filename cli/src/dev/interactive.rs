@@ -135,7 +135,7 @@ impl Demo<'_> {
         ));
         commands.push(format!("backup now --config examples/{cluster}/agent/agent.toml"));
         if let Some((lost, _)) = &self.state.saved.lost_cluster {
-            commands.push(format!("backup history secret.yaml --cluster {lost}"));
+            commands.push(format!("history secret.yaml --cluster {lost}"));
             commands.push(format!(
                 "restore {lost}@1 --to restored/before --recovery-key operator/{RECOVERY_KEY}"
             ));

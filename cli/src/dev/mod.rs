@@ -42,7 +42,7 @@ static PROCESS_TEST_LOCK: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new
   # Watch a failover and a disaster recovery first
   strongroom dev --tour
   # Test backup, failover and restore with your own files, then exit
-  strongroom dev --once --source ./manifests --restore-to ./restored --clean")]
+  strongroom dev --once --source-dir ./manifests --restore-to ./restored --clean")]
 pub struct DevArgs {
     /// Directory for all data of the demo fleet; reused on the next start
     #[arg(long, value_name = "STATE", default_value = "state/dev")]
@@ -54,7 +54,7 @@ pub struct DevArgs {
     #[arg(long, requires = "source", requires = "restore_to")]
     pub once: bool,
     /// With --once: the directory to back up; it is only read
-    #[arg(long, value_name = "DIR", requires = "once")]
+    #[arg(long = "source-dir", alias = "source", value_name = "DIR", requires = "once")]
     pub source: Option<PathBuf>,
     /// With --once: the directory to restore the first backup to; it must be empty or not exist
     #[arg(long, value_name = "OUT", requires = "once")]

@@ -214,7 +214,7 @@ impl Demo<'_> {
     async fn restore_newest(&mut self, newest: &DemoPoint, latest: &TreeSnapshot) -> Result<()> {
         self.reporter.begin("restoring the newest point");
         let to = self.clean_path("restored/newest")?;
-        let selection = [OsStr::new("--point"), OsStr::new(&newest.name)];
+        let selection = [OsStr::new("--backup"), OsStr::new(&newest.name)];
         self.restore(&selection, &to, DemoRestoreKey::Kek, latest).await?;
         self.reporter.report(&format!(
             "Restored {} ({}, {}). It matches the files that were backed up.",

@@ -54,7 +54,7 @@ impl CliRunner {
         let what = args.filter(|arg| !arg.starts_with('-')).collect::<Vec<_>>().join(" ");
         let mut command = Command::new(&self.exe);
         command
-            .arg("--operator-dir")
+            .arg("--user-dir")
             .arg(&self.operator_dir)
             .args(["--output", "json"])
             .args(&arguments)

@@ -176,7 +176,7 @@ mod tests {
 
     #[test]
     fn sentences_render_as_cards_without_wrapping_commands() {
-        let command = "strongroom restore --point harbour@4 --to restored --include menu";
+        let command = "strongroom restore --backup harbour@4 --to restored --include menu";
         let row = format!("gone|it was there until somebody deleted it for good|{command}");
         assert_eq!(
             fitted(&["KIND|WHAT|HELP", &row, "new||-"], 40),

@@ -4,6 +4,7 @@ pub(crate) mod child;
 pub mod file_ownership;
 pub mod log_file;
 pub mod open_file_limit;
+pub(crate) mod pinned_shell;
 pub mod platform;
 pub mod reload;
 pub mod signals;

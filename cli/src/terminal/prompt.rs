@@ -76,6 +76,11 @@ pub(super) fn hidden(prompt: &str) -> Result<Zeroizing<String>> {
     rpassword::prompt_password(prompt).map(Zeroizing::new).map_err(unreadable)
 }
 
+/// Reads one line of standard input, without echo if that is a terminal.
+pub(crate) fn secret_line(prompt: &str) -> Result<Zeroizing<String>> {
+    if std::io::stdin().is_terminal() { hidden(prompt) } else { read_line() }
+}
+
 /// Returns the passphrase from the environment, if it is set there.
 pub(crate) fn passphrase_from_environment() -> Option<Zeroizing<String>> {
     std::env::var(PASSPHRASE_VARIABLE).ok().filter(|it| !it.is_empty()).map(Zeroizing::new)

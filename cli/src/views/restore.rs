@@ -307,6 +307,20 @@ pub(crate) fn agent_lines(agent: &AgentInstallView) -> String {
     )
 }
 
+/// Explains how to start an agent whose Secrets have its keys and a token.
+pub(crate) fn agent_next_step(needs_manifests: bool, install_command: &str) -> String {
+    let start = "The token is in the agent's identity Secret.";
+    match needs_manifests {
+        true => format!(
+            "{start} Apply the agent's manifests unchanged, or let your GitOps tool apply them. An \
+             agent of version 0.3.0 or earlier also needs this command:\n\n  {install_command}"
+        ),
+        false => format!(
+            "{start} If a GitOps tool installs the agent, you are done. Otherwise run:\n\n  {install_command}"
+        ),
+    }
+}
+
 /// Returns whether the item is skipped although the target has different content.
 fn is_left_different(planned: &PlannedItemView<'_>) -> bool {
     planned.action == RestoreAction::Skip && planned.left_out.is_none()
@@ -353,7 +367,7 @@ fn report_lines(
             format!("the overwritten data is saved in backup {}\n", plain(point))
         }
         Some(SafetyCopy::File(file)) => format!(
-            "the overwritten data is saved, encrypted, in {}; restore it with `strongroom restore --from`\n",
+            "the overwritten data is saved, encrypted, in {}; restore it with `strongroom restore --from FILE --to DIR`\n",
             escape::path(file)
         ),
         None => String::new(),

@@ -22,7 +22,7 @@ fn names_in_reports_have_control_characters_escaped() {
             "a note",
             &format!(
                 "the overwritten data is saved, encrypted, in {SHOWN}; restore it with `strongroom \
-                 restore --from`"
+                 restore --from FILE --to DIR`"
             ),
         ]
     );

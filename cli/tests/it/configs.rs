@@ -64,7 +64,7 @@ fn missing_files_are_reported_with_a_fix() {
     assert_eq!(ran.code, 2);
     assert!(ran.stderr.starts_with("error[INVALID_CONFIG]: "), "{}", ran.stderr);
     assert!(ran.stderr.contains("nowhere/operator.toml"), "{}", ran.stderr);
-    assert!(ran.stderr.contains("--operator-dir"), "{}", ran.stderr);
+    assert!(ran.stderr.contains("--user-dir"), "{}", ran.stderr);
     for words in
         [["agent", "run", "--config", "absent"], ["coordinator", "run", "--config", "absent"]]
     {

@@ -32,12 +32,12 @@ backup now --config @
 backup {show,verify} --from @streamed
 backup {show,verify} --from point.srx {--kek,--recovery-key,--share} @
 backup diff a@1 a@2 {--kek,--recovery-key,--share} @
-backup history x {--kek,--recovery-key,--share} @
-backup history x --recovery-key recovery.key --from @streamed
-{backup diff a@1 a@2,backup history x,backup verify a,changes,ui --no-browser} {--seal-config,--seal-key} @
+{backup history,history} x {--kek,--recovery-key,--share} @
+{backup history,history} x --recovery-key recovery.key --from @streamed
+{backup diff a@1 a@2,backup history x,history x,backup verify a,changes,ui --no-browser} {--seal-config,--seal-key} @
 {changes,find x} {--kek,--recovery-key,--share} @
 cluster enroll --file @
-cluster enroll a --recovery-key @
+cluster enroll a {--recovery-pub,--recovery-key} @
 cluster enroll a --again {--kek,--share,--recovery-key recovery.key --kubeconfig} @
 cluster {approve-lineage,pin} a --kubeconfig @
 cluster register a --signing-key @
@@ -51,7 +51,7 @@ coordinator move --address ADDRESS --config @
 coordinator recover --force-single --config @
 drill --cluster a --to-kubernetes --kubeconfig k {--kek,--recovery-key,--share} @
 drill --cluster a --to-kubernetes --recovery-key recovery.key --kubeconfig @
-fleet init --dir new --listen ADDRESS --name a --recovery-key @
+fleet init --dir new --listen ADDRESS --name a {--recovery-pub,--recovery-key} @
 fleet init --dir new --listen ADDRESS --name a --recovery-key k/recovery.pub {--settings,--policy} @
 fleet init --dir new --listen ADDRESS --recovery-key recovery.key --from-snapshot @streamed
 fleet init --dir new --listen ADDRESS --from-snapshot point.srx --share @
@@ -80,11 +80,11 @@ neuvector diff {@ export.conf,export.conf @,export.conf export.conf --keys @}
 neuvector {split,join} --to new {@,export.conf --keys @}
 open --from point.srx {--kek,--recovery-key,--share} @
 open --recovery-key recovery.key --from @streamed
-operator add a --role viewer --recovery-key @
-operator profile --recovery-key @
-operator enroll --dir new --token-file @
-operator recover --dir new --recovery-key recovery.key --config @
-operator recover --dir new --config c/coordinator.toml {--recovery-key,--share} @
+user add a --role viewer --recovery-key @
+user profile --recovery-key @
+user enroll --dir new --token-file @
+user recover --dir new --recovery-key recovery.key --config @
+user recover --dir new --config c/coordinator.toml {--recovery-key,--share} @
 policy {check,diff,apply} @
 report --expect @
 restore --to new --recovery-key recovery.key {--from,--partial --from} @streamed
@@ -109,8 +109,8 @@ vault diff {@streamed vault.snap --keys shares.json,vault.snap @streamed --keys 
 /// Flags that are read only once a backup has such a source, a bucket has a fleet, or a journal has a cluster. They share their readers with the `ca`
 /// key of a source, which `tests/it/agent/sources/source_errors.rs` covers, and with `fleet renew`.
 const READ_LATER: [&str; 13] = [
-    "operator revoke: recovery_key",
-    "operator revoke: share",
+    "user revoke: recovery_key",
+    "user revoke: share",
     "undo: kubeconfig",
     "undo: vault_token_file",
     "undo: vault_keys",

@@ -12,8 +12,7 @@ fn help_fits_one_screen_and_names_every_command() {
     let lines: Vec<&str> = help.stdout.lines().collect();
     assert!(lines.len() <= 40 && lines.iter().all(|line| line.len() <= 80), "{}", help.stdout);
     let names = lines.iter().flat_map(|line| line.split("  ")).flat_map(|cell| cell.split(", "));
-    let names: Vec<&str> =
-        names.map(|name| name.trim().trim_end_matches(" (alias: user)")).collect();
+    let names: Vec<&str> = names.map(str::trim).collect();
     for command in <cli::args::Cli as clap::CommandFactory>::command().get_subcommands() {
         assert!(command.is_hide_set() || names.contains(&command.get_name()), "{command}");
     }
@@ -117,7 +116,7 @@ fn help_and_version_work_as_commands() {
             (run([&["help"], verb].concat()), run([verb, &["--help"]].concat()));
         assert_eq!((by_verb.code, &by_verb.stdout), (0, &by_option.stdout), "{verb:?}");
         let (own, common) = by_verb.stdout.split_once("\nCommon options:\n").unwrap();
-        assert!(common.contains("--operator-dir") && !own.contains("--log-level"), "{verb:?}");
+        assert!(common.contains("--user-dir") && !own.contains("--log-level"), "{verb:?}");
     }
     assert_eq!(run(["help", "frobnicate"]).code, 2);
     assert_eq!(run(["version"]).stdout, run(["--version"]).stdout);

@@ -118,7 +118,7 @@ fn a_mistyped_config_key_gets_a_suggestion() {
     let directory = tempfile::tempdir().unwrap();
     for (file, text, words, meant) in [
         ("coordinator.toml", "lisen = 1", "coordinator run --config coordinator.toml", "listen"),
-        ("operator.toml", "coordinator = []", "cluster list --operator-dir .", "coordinators"),
+        ("operator.toml", "coordinator = []", "cluster list --user-dir .", "coordinators"),
     ] {
         std::fs::write(directory.path().join(file), text).unwrap();
         let stderr = run_in(directory.path(), words.split(' ')).stderr;

@@ -200,7 +200,7 @@ impl Client {
         let signers = plain(&Vec::from_iter(log.state.signers.keys().cloned()).join(", "));
         let ask = format!(
             "run `strongroom access fingerprint`, and ask a signer ({signers}) to run `strongroom \
-             access grant {}` with the result",
+             access grant {} --cluster NAME` with the result",
             plain(&user)
         );
         Ok(match log.state.grants.get(&user) {

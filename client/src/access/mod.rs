@@ -117,7 +117,7 @@ impl UserKey {
         }
         let user = plain(&self.user);
         Err(Error::usage(format!("the fingerprint of {user}'s key is not confirmed")).with_remedy(
-            format!("pass --fingerprint with the output of `strongroom access fingerprint` on {user}'s machine"),
+            format!("pass --user-fingerprint with the output of `strongroom access fingerprint` on {user}'s machine"),
         ))
     }
 }

@@ -27,14 +27,18 @@ pub(crate) mod store;
 mod trust;
 mod verify;
 
+pub use point::items::content_query::ContentQuery;
+
 pub use self::api_server::{ApiServerOptions, BackupApiServer};
 pub use self::compare::changes::{
     BurstView, ChangeView, ChangesRequest, ChangesView, ClusterChangesView, GroupView,
-    NamespaceDeletionView,
+    ItemRestoreView, NamespaceDeletionView,
 };
 pub use self::compare::deleted_namespaces::DeletedNamespace;
 pub use self::compare::diff::{DiffRequest, DiffView};
-pub use self::compare::find::{ClusterSearchView, FindRequest, FindView, FoundItem, PeriodView};
+pub use self::compare::find::{
+    ClusterSearchView, ContentMatchView, FindRequest, FindView, FoundItem, PeriodView,
+};
 pub use self::compare::history::{
     HistoryRequest, HistoryView, ItemHistory, ItemVersionView, UnreadView, history,
 };
@@ -45,6 +49,7 @@ pub use self::info::{BundleView, PointView, ProofView, status_word};
 pub use self::items::browse::{BackupBrowser, ItemDiff, ItemText, SearchResult};
 pub use self::items::filter::{DiffOptions, ItemFilter, NameFilter};
 pub use self::items::id::ItemId;
+pub use self::items::targets::item_title;
 pub use self::items::tree::TreeEntry;
 pub use self::list::{BackupList, ListOptions};
 pub use self::now::{BackupOptions, BackupReport, request_backup};

@@ -179,7 +179,7 @@ impl Config {
                 format!("{} not found", escape::path(&path)),
             )
             .with_remedy(
-                "pass the directory that contains operator.toml with --operator-dir DIR or \
+                "pass the directory that contains operator.toml with --user-dir DIR or \
                  STRONGROOM_OPERATOR_DIR; `strongroom login` creates one",
             ));
         }

@@ -1,4 +1,4 @@
-//! Writes an operator directory for `fleet init` and `operator enroll`. It contains
+//! Writes an operator directory for `fleet init` and `user enroll`. It contains
 //! `operator.toml`, `ca.pem`, `operator.pem`, `operator.key` and `recovery.pub`, the recovery key
 //! that enrollment tokens pin.
 

@@ -323,14 +323,14 @@ mod tests {
             kind: "source-emptied".to_owned(),
             cluster_name: "harbour".to_owned(),
             subject: "-my files".to_owned(),
-            remedy: "`strongroom restore --point ID` `strongroom finding clear`".to_owned(),
+            remedy: "`strongroom restore --backup ID` `strongroom finding clear`".to_owned(),
             held_points: vec![4],
             ..v1::Finding::default()
         };
         let clear = "`strongroom finding clear --kind source-emptied";
         let of_source = format!("{clear} --cluster harbour --subject='-my files'`");
         let expected = format!(
-            "`strongroom restore --point harbour@4 --source '-my files' --to restored-harbour-4` {of_source}"
+            "`strongroom restore --backup harbour@4 --source '-my files' --to restored-harbour-4` {of_source}"
         );
         assert_eq!(FindingView::from(&finding).remedy, expected);
         finding.held_points.push(9);

@@ -11,8 +11,9 @@ use point::text::escape::plain;
 use proto::v1::ReadPurpose;
 use proto_types::Code;
 use serde::Serialize;
-use source_kubernetes::KubeApi;
+pub use source_kubernetes::restore::write_agent_token;
 use source_kubernetes::restore::{agent_location, agent_release, write_agent_keys};
+use source_kubernetes::{KubeApi, TOKEN_ENTRY};
 
 use crate::backup::PointKey;
 use crate::keyring::access_log::Tolerance;
@@ -96,13 +97,20 @@ pub fn install_command(release: &AgentRelease, connection: &KubeConnection, toke
         }
         AgentInstaller::Manifests { token_secret, token_key } => {
             let kubectl = [words(&["kubectl"]), connection_args(connection, "--context")].concat();
-            let secret = words(&["create", "secret", "generic", token_secret, "-n", namespace]);
-            let (kubectl, secret) = (command_line(&kubectl), command_line(&secret));
-            format!(
-                "{kubectl} {secret} --from-literal={}={token} --dry-run=client -o yaml | {kubectl} \
-                 apply -f -",
-                quoted(token_key)
-            )
+            let kubectl = command_line(&kubectl);
+            let write = |name: &str, key: &str, flags: &str| {
+                let secret = words(&["create", "secret", "generic", name, "-n", namespace]);
+                format!(
+                    "{kubectl} {} --from-literal={}={token} --dry-run=client -o yaml | {kubectl} \
+                     apply{flags} -f -",
+                    command_line(&secret),
+                    quoted(key)
+                )
+            };
+            // A GitOps tool reverts the mounted Secret, and an older agent reads only that one.
+            let identity = format!("{}-identity", release.name);
+            let identity = write(&identity, TOKEN_ENTRY, " --server-side --force-conflicts");
+            format!("{identity} && {}", write(token_secret, token_key, ""))
         }
     }
 }
@@ -340,6 +348,8 @@ mod tests {
         assert_eq!(
             view.install_command,
             "TOKEN=$(strongroom cluster enroll harbour --again --quiet) && \
+             kubectl --context 'my new' create secret generic sr-identity -n ops --from-literal=token=\"$TOKEN\" \
+             --dry-run=client -o yaml | kubectl --context 'my new' apply --server-side --force-conflicts -f - && \
              kubectl --context 'my new' create secret generic shared -n ops --from-literal=t=\"$TOKEN\" \
              --dry-run=client -o yaml | kubectl --context 'my new' apply -f -"
         );

@@ -1,14 +1,13 @@
 //! Records restores in the audit log. Recording is best effort, and never fails a restore.
 
 use std::cell::Cell;
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use point::point_store::PointInfo;
 use point::restore::{
-    ItemOutcome, RestoreAction, RestoreMode, RestoreOutcome, RestorePlan, RestoreTarget,
-    RestoreVerdict, TargetReport, TargetRestore,
+    RestoreAction, RestoreMode, RestoreOutcome, RestorePlan, RestoreTarget, RestoreVerdict,
+    count_outcomes,
 };
 use proto::fleet_client::FleetClient;
 use proto::v1::audit_client::AuditClient;
@@ -79,7 +78,7 @@ impl<'a> RestoreAudit<'a> {
             return self.counts.set(Some(counts));
         }
         let mut counts = RestoreCounts::default();
-        plan.parts().for_each(|part| add_counts(&mut counts, part, None));
+        plan.parts().for_each(|part| count_outcomes(&mut counts, part, None));
         self.record_started(counts).await;
     }
 
@@ -96,7 +95,7 @@ impl<'a> RestoreAudit<'a> {
     pub(crate) fn set_outcome(&self, outcome: &RestoreOutcome<'_>) {
         let mut counts = RestoreCounts::default();
         for (part, output) in outcome.plan.parts().zip(&outcome.outputs) {
-            add_counts(&mut counts, part, output.report.as_ref());
+            count_outcomes(&mut counts, part, output.report.as_ref());
         }
         self.set_result(
             Some(counts),
@@ -161,36 +160,4 @@ impl<'a> RestoreAudit<'a> {
         };
         self.session.observer().warn(&warning);
     }
-}
-
-/// Counts a target's items by their reported outcome, or otherwise by their planned action. A report
-/// may list only the items with problems.
-fn add_counts(counts: &mut RestoreCounts, part: &dyn TargetRestore, report: Option<&TargetReport>) {
-    let reported = report.iter().flat_map(|report| &report.items);
-    let mut reported: HashMap<&str, ItemOutcome> =
-        reported.map(|item| (item.path.as_str(), item.outcome)).collect();
-    for item in part.planned() {
-        let planned = match item.action {
-            RestoreAction::Create => ItemOutcome::Created,
-            RestoreAction::Overwrite | RestoreAction::Adjust => ItemOutcome::Overwritten,
-            RestoreAction::Unchanged => ItemOutcome::Unchanged,
-            RestoreAction::Skip => ItemOutcome::Skipped,
-            RestoreAction::Conflict | RestoreAction::Refused => ItemOutcome::Failed,
-        };
-        let count = match reported.remove(&*String::from_utf8_lossy(item.path)).unwrap_or(planned) {
-            ItemOutcome::Created => &mut counts.created,
-            ItemOutcome::Overwritten | ItemOutcome::Recreated => &mut counts.overwritten,
-            ItemOutcome::Unchanged => &mut counts.unchanged,
-            ItemOutcome::Skipped => &mut counts.skipped,
-            ItemOutcome::Failed | ItemOutcome::NotEqual | ItemOutcome::NotCompared => {
-                &mut counts.failed
-            }
-        };
-        *count += 1;
-    }
-    // The log has no count of deletions. A deletion that failed is counted below.
-    let deleted = part.extras().into_iter().filter(|extra| extra.is_deleted);
-    counts.overwritten +=
-        deleted.filter(|extra| !reported.contains_key(extra.path.as_str())).count() as u64;
-    counts.failed += reported.values().filter(|outcome| outcome.is_bad()).count() as u64;
 }

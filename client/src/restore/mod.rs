@@ -250,7 +250,7 @@ impl<'a> RestoreContext<'a> {
 
             // Report the result, and fail if the restore is incomplete.
             selection::missing::note_if_unchanged(&opened, outcome.plan.matches_targets(), session);
-            let has_written = log.as_ref().is_some_and(|log| !log.snapshot().is_empty());
+            let has_written = log.as_ref().is_some_and(WriteLog::has_changes);
             let advice = caveats.complete_backup_advice(&self);
             let mut report = RestoreReport::of(&self, &opened, &outcome, caveats, has_written);
             report.undo.clone_from(&undo);

@@ -123,7 +123,7 @@ pub async fn agent(
         note(&format!(
             "warning: the agent has new keys. After you start it, a signer must run `strongroom \
              cluster approve-lineage {} --fingerprint {}`. To keep the old keys instead, enroll \
-             into a new directory with --keys and a new token",
+             into a new directory with --keys-from and a new token",
             escape::plain(&answer.name),
             signing.fingerprint()
         ));

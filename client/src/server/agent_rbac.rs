@@ -76,6 +76,7 @@ pub async fn objects(
         follows: source.is_some_and(|source| source.on_change),
         lists_all_kinds: options.all_kinds,
         restores: options.restore,
+        restore_requests: source.is_some_and(|source| source.restore_requests),
         controllers: source.map(|source| source.controllers.clone()).unwrap_or_default(),
         store_secret: config.store_secret.filter(|place| place.connection == own),
     };

@@ -84,7 +84,7 @@ pub async fn initialize_fleet(
     for (what, name) in [
         ("--name", options.name.as_ref()),
         ("--node-name", options.node_name.as_ref()),
-        ("--operator", options.operator.as_ref()),
+        ("--admin", options.operator.as_ref()),
     ] {
         let Some(name) = name else { continue };
         proto_types::check_cluster_name(name).map_err(|error| {
@@ -125,11 +125,11 @@ pub async fn initialize_fleet(
         (None, Some(name)) => {
             let public = options.recovery_key.as_deref().ok_or_else(|| {
                 Error::usage(
-                    "--recovery-key is missing: a new fleet needs only the public recovery key, \
+                    "--recovery-pub is missing: a new fleet needs only the public recovery key, \
                      not its shares",
                 )
                 .with_flags()
-                .with_remedy("pass recovery.pub with --recovery-key, and omit the shares")
+                .with_remedy("pass recovery.pub with --recovery-pub, and omit the shares")
             })?;
             let recovery = keys::recovery_public(public)?;
             let operator = operator.unwrap_or(DEFAULT_ADMIN_NAME).to_owned();

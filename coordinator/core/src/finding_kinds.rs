@@ -197,7 +197,7 @@ proto_types::finding_kinds! {
     /// until you clear the finding.
     CLUSTER_MASS_DELETION = "cluster-mass-deletion", Warning, ByPerson,
         "if the deletion was not intended, restore the held backup with `strongroom restore \
-         --point ID`; then run `strongroom finding clear` to release it";
+         --backup ID`; then run `strongroom finding clear` to release it";
     /// A coordinator has been unreachable for five minutes, or for the configured threshold. The
     /// fleet keeps working while it has a quorum.
     COORDINATOR_SILENT = "coordinator-silent", Warning, ByItself,

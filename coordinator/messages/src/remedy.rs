@@ -36,7 +36,9 @@ pub fn clear_command(finding: &v1::Finding) -> String {
 
 /// Returns the remedy with this finding's values in its commands, so that users can paste them.
 pub fn completed_remedy(finding: &v1::Finding) -> String {
-    let (mut remedy, cluster) = (finding.remedy.clone(), &finding.cluster_name);
+    // Older agents and coordinators use the earlier spelling.
+    let mut remedy = finding.remedy.replace(" --point ", " --backup ");
+    let cluster = &finding.cluster_name;
     if !cluster.is_empty() {
         let name = quoted(cluster);
         for command in CLUSTER_COMMANDS {
@@ -52,8 +54,8 @@ pub fn completed_remedy(finding: &v1::Finding) -> String {
         let (backup, source) = (quoted(&format!("{cluster}@{held}")), &finding.subject);
         let source =
             if source.is_empty() { String::new() } else { format!(" --source {}", quoted(source)) };
-        let restore = format!("restore --point {backup}{source} --to restored-{cluster}-{held}`");
-        remedy = remedy.replace("restore --point ID`", &restore);
+        let restore = format!("restore --backup {backup}{source} --to restored-{cluster}-{held}`");
+        remedy = remedy.replace("restore --backup ID`", &restore);
         remedy =
             remedy.replace("backup diff`", &format!("backup diff {backup} {}`", quoted(cluster)));
     }

@@ -87,11 +87,11 @@ fn refusal(code: Code, error: &dyn std::error::Error) -> ApiError {
         code,
         format!(
             "{}. Forced recovery requires an intact data directory; use another coordinator's, or \
-             export the backups in this one with `strongroom backup export --offline`",
+             export the backups in this one with `strongroom backup export --data-dir`",
             error_chain(error)
         ),
     )
-    .with_flags_in(", or export the backups in this one with `strongroom backup export --offline`")
+    .with_flags_in(", or export the backups in this one with `strongroom backup export --data-dir`")
 }
 
 /// The contents of an intact data directory and the plan derived from them.

@@ -248,7 +248,7 @@ fn remedy_has_complete_commands_and_preview_names_the_problem() {
         key: key(FindingScope::Cluster(cluster(0)), "a"),
         severity: Severity::Warning,
         message: "lost".to_owned(),
-        remedy: "`strongroom restore --point ID` `strongroom finding clear`".to_owned(),
+        remedy: "`strongroom restore --backup ID` `strongroom finding clear`".to_owned(),
         held: vec![Sequence::new(2)],
         loss: None,
     };
@@ -256,7 +256,7 @@ fn remedy_has_complete_commands_and_preview_names_the_problem() {
     let messages = leader.deliver(1);
     assert_eq!(
         messages[0].events[0].1.remedy,
-        "`strongroom restore --point c0@2 --to restored-c0-2` `strongroom finding clear --kind a --cluster c0`"
+        "`strongroom restore --backup c0@2 --to restored-c0-2` `strongroom finding clear --kind a --cluster c0`"
     );
     let preview = slack::render(&messages[0])["text"].to_string();
     assert_eq!(preview, "\"c0: lost\"");

@@ -1,8 +1,8 @@
 //! The `Audit` gRPC service, which lists, verifies and exports the audit log, and records restores
 //! in it.
 //!
-//! Users of every role have access, so that an auditor needs no write permissions. Agents never
-//! have access.
+//! Users of every role have access, so that an auditor needs no write permissions. An agent can
+//! only record restores of its own cluster.
 
 use std::collections::BTreeMap;
 
@@ -410,14 +410,19 @@ impl AuditService {
         &self,
         request: Request<v1::RecordBackupUseRequest>,
     ) -> Result<v1::RecordBackupUseResponse, ApiError> {
-        self.0.caller(&request)?.operator("record the use of a backup", Role::Viewer)?;
-        let message = request.get_ref();
+        let (caller, message) = (self.0.caller(&request)?, request.get_ref());
+        let is_own_restore =
+            caller.restricted_to().is_some_and(|own| own.as_bytes()[..] == message.cluster_id)
+                && matches!(message.usage, Some(v1::record_backup_use_request::Usage::Restore(_)));
+        if !is_own_restore {
+            caller.operator("record the use of a backup", Role::Viewer)?;
+        }
         let cluster = convert::cluster_id(&message.cluster_id, "cluster_id")?;
         // The backup itself may have been pruned since it was read.
         let name = self.0.view(false).await?.state.cluster(&cluster).map(|row| row.name.clone());
         let name = name.ok_or_else(|| selection::unknown_cluster(&cluster.to_string()))?;
         let (action, text) = proto::messages::backup_use::describe(message)?;
-        let sequence = Some(Sequence::new(message.sequence));
+        let sequence = (message.sequence > 0).then(|| Sequence::new(message.sequence));
         let subject = AuditSubject { sequence, ..AuditSubject::cluster(cluster) }.with_text(&text);
         let event =
             RecordEvent { act: action.to_owned(), subject, refusal: String::new(), count: 1 };

@@ -2,7 +2,7 @@
 #
 # 1. Create a reusable token. It sets the clusters' labels, and never takes over an existing cluster name.
 #
-#      strongroom cluster token create --count 50 --ttl 7d --label env=prod --auto-approve
+#      strongroom cluster token create --count 50 --expires 7d --label env=prod --auto-approve
 #
 # 2. In each cluster, store it under the key `token` of the Secret strongroom-token in the namespace strongroom-agent,
 #    for example with the External Secrets Operator. The agent waits for it, and does not need it after enrollment.

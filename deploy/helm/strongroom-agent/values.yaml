@@ -19,6 +19,11 @@ sources:
   # - kind: neuvector
   #   api_key_file: /etc/neuvector-api/key
 
+# Lets teams restore their own namespace with a Restore resource, and installs its CRD.
+# You also opt in each namespace. See docs/restore-requests.md.
+restoreRequests:
+  enabled: false
+
 # A full scan every night, in addition to the backup after each change.
 backups:
   schedule: "30 2 * * *"

@@ -80,19 +80,44 @@ impl fmt::Display for ChangeAttribution {
     }
 }
 
+/// The creation time of an object, in Unix seconds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CreationTime {
+    Recorded(i64),
+    /// The earliest write that is known. Agents before 0.4.0 recorded no creation times.
+    NoLaterThan(i64),
+}
+
+impl CreationTime {
+    /// Reads the record of an object that existed at `seen`.
+    pub fn of(record: &[u8], seen: i64) -> Self {
+        let Some(record) = OwnershipRecord::parse(record) else { return Self::NoLaterThan(seen) };
+        let writes = record.managers.iter().filter_map(|(time, _)| time.parse().ok());
+        record.created.map_or(Self::NoLaterThan(writes.fold(seen, i64::min)), Self::Recorded)
+    }
+
+    /// Adds a creation time to a record, which may be empty.
+    pub fn append(record: &mut Vec<u8>, seconds: i64) {
+        record.extend(record.is_empty().then_some(UNKNOWN));
+        record.extend(format!("\n{seconds} ").bytes());
+    }
+}
+
 /// The decoded field managers of an item.
 struct OwnershipRecord<'a> {
     tree: &'a [u8],
     /// The time of each manager's last write, which may be empty, and its name.
     managers: Vec<(&'a str, &'a str)>,
+    created: Option<i64>,
 }
 
 impl<'a> OwnershipRecord<'a> {
     fn parse(bytes: &'a [u8]) -> Option<Self> {
         let mut lines = std::str::from_utf8(bytes).ok()?.split('\n');
         let tree = lines.next().filter(|tree| !tree.is_empty())?.as_bytes();
-        let managers = lines.map(|line| line.split_once(' ')).collect::<Option<_>>()?;
-        Some(Self { tree, managers })
+        let mut managers: Vec<_> = lines.map(|line| line.split_once(' ')).collect::<Option<_>>()?;
+        let created = managers.pop_if(|(_, name)| name.is_empty());
+        Some(Self { tree, managers, created: created.and_then(|(time, _)| time.parse().ok()) })
     }
 
     fn manager(&self, letter: u8) -> Option<(&'a str, &'a str)> {

@@ -142,7 +142,7 @@ pub struct DifferingItem {
     pub item: Item,
     /// The field managers of the item in the older backup.
     pub old_field_managers: Box<[u8]>,
-    /// The old and the new content.
+    /// The old and the new content. One is empty for an added or deleted Kubernetes object.
     pub contents: [ItemPlaintext; 2],
     /// Whether the item is stored as a key.
     pub is_key: bool,

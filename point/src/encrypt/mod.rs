@@ -36,12 +36,12 @@ pub use bundle_writer::{BundleSplit, SpooledBundle};
 pub use error::EncryptError;
 
 /// Plaintext size at which a batch is dispatched.
-const BATCH_BYTES: usize = 2 << 20;
+const BATCH_BYTES: usize = 1 << 20;
 /// The same for blobs that share a dictionary. It fits the large CRDs of an operator.
 const GROUP_BATCH_BYTES: usize = 4 << 20;
 /// Maximum number of blobs per batch, which matters for small files.
 const BATCH_BLOBS: usize = 256;
-/// Maximum number of batches being encrypted or queued: about 20 MiB of plaintext and ciphertext.
+/// Maximum number of batches being encrypted or queued: about 10 MiB of plaintext and ciphertext.
 const BATCHES_IN_FLIGHT: usize = 4;
 /// Maximum number of read attempts for a file that keeps changing.
 const READS_MAX: u8 = 3;

@@ -7,6 +7,7 @@ use proto_types::{LogTime, Sequence};
 
 use super::{ItemChangeKind, ItemPair};
 use crate::diff::{ItemGrouping, RenderedChange};
+use crate::items::secret_objects::helm_revision;
 
 /// Maximum gap between consecutive changes in one burst.
 const PAUSE_MILLIS_MAX: u64 = 60_000;
@@ -44,6 +45,11 @@ impl<'e> ChangeEvent<'e> {
     }
 }
 
+/// Returns the Helm release and the revision that an event adds.
+pub fn added_revision<'e>(event: &ChangeEvent<'e>) -> Option<(&'e str, u64)> {
+    helm_revision(&event.pair.item.key.path).filter(|_| event.change == ItemChangeKind::Added)
+}
+
 /// Groups events, newest first. Each group has the identical bursts of different clusters, newest
 /// first.
 pub fn groups(mut events: Vec<ChangeEvent<'_>>) -> Vec<Vec<ChangeBurst<'_>>> {
@@ -74,8 +80,13 @@ pub fn groups(mut events: Vec<ChangeEvent<'_>>) -> Vec<Vec<ChangeBurst<'_>>> {
     let mut alike: HashMap<_, Vec<usize>> = HashMap::new();
     for burst in bursts {
         // Ignore which backup has each change, but preserve the order of changes to one item.
+        // The same upgrade has another revision number in each cluster.
+        let is_record = |of: &ChangeEvent<'_>| helm_revision(&of.pair.item.key.path).is_some();
+        let is_upgrade =
+            burst.iter().any(|of| added_revision(of).is_some()) && !burst.iter().all(is_record);
         let mut reads: Vec<_> = burst
             .iter()
+            .filter(|of| !is_upgrade || !is_record(of))
             .map(|of| {
                 (&of.pair.item.key.path, of.change, of.rendered.mark, &of.rendered.attribution)
             })

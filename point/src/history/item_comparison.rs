@@ -92,8 +92,8 @@ impl ItemPair {
             attributes(old).into_iter().zip(attributes(new)).filter(|(old, new)| old != new);
         let mut lines: Vec<String> =
             differing.map(|((name, old), (_, new))| format!("~ {name}: {old} -> {new}")).collect();
-        // A record's extended attributes are its content.
-        if old.kind != ItemKind::Record && new.kind != ItemKind::Record {
+        // The extended attributes of a record are its content, and those of an object repeat it.
+        if [old, new].iter().all(|it| !matches!(it.kind, ItemKind::Record | ItemKind::Object)) {
             let mut names: Vec<&[u8]> = Vec::new();
             for (one, other) in [(old, new), (new, old)] {
                 let own = one.xattrs.iter().filter(|xattr| !other.xattrs.contains(xattr));

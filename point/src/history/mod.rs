@@ -20,7 +20,7 @@ use futures::{StreamExt, stream};
 use proto_types::{BundleId, Sequence};
 
 pub use before_loss::last_before_loss;
-pub use groups::{ChangeBurst, ChangeEvent, groups};
+pub use groups::{ChangeBurst, ChangeEvent, added_revision, groups};
 pub use item_comparison::{ItemChangeKind, ItemPair};
 pub use items::LayeredItems;
 pub use reader::HistoryReader;

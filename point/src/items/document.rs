@@ -11,6 +11,9 @@ use sha2::{Digest, Sha256};
 use crate::diff::fields::diff_values;
 use crate::diff::{DiffContext, ItemPlaintext, RenderedChange, diff_contents, text_of};
 
+/// The placeholder of [`SecretDisplay::Masked`].
+pub const MASK: &str = "(hidden)";
+
 /// How secret values are displayed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SecretDisplay {
@@ -25,7 +28,7 @@ impl SecretDisplay {
     /// Returns the text that replaces a secret value, or `None` if secrets are revealed.
     fn placeholder(self, value: &[u8]) -> Option<String> {
         match self {
-            Self::Masked => Some("(hidden)".to_owned()),
+            Self::Masked => Some(MASK.to_owned()),
             Self::Fingerprinted => Some(format!("(hidden {})", fingerprint(value))),
             Self::Revealed => None,
         }

@@ -18,6 +18,13 @@ pub(crate) fn is_helm_secret(path: &[u8]) -> bool {
     path.starts_with(b"core/Secret/") && has_helm_name(path)
 }
 
+/// Returns the release and the revision, if the object at this item path is a Helm release record.
+pub fn helm_revision(path: &[u8]) -> Option<(&str, u64)> {
+    let name = str::from_utf8(path).ok().filter(|_| is_secret_object(path))?.rsplit('/').next()?;
+    let (release, revision) = name.strip_prefix(HELM_RECORD_PREFIX)?.rsplit_once(".v")?;
+    Some((release, revision.parse().ok()?))
+}
+
 fn has_helm_name(path: &[u8]) -> bool {
     let name = path.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
     name.starts_with(HELM_RECORD_PREFIX.as_bytes())

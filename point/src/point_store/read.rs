@@ -67,7 +67,7 @@ impl ByteRange {
 
 /// Groups blobs into as few ranges as the size and gap limits allow.
 pub fn coalesce<T>(mut wanted: Vec<(BundleId, BlobRef, T)>) -> Vec<RangeRead<T>> {
-    wanted.sort_by_key(|(bundle, blob, _)| (*bundle, blob.offset));
+    wanted.sort_unstable_by_key(|(bundle, blob, _)| (*bundle, blob.offset));
     let mut ranges: Vec<RangeRead<T>> = Vec::new();
     let mut plain = 0;
     for (bundle, blob, tag) in wanted {

@@ -10,6 +10,7 @@
 mod agent_release;
 mod collapse;
 pub mod contents;
+mod counts;
 mod error;
 mod item_selection;
 mod journal;
@@ -36,6 +37,7 @@ use crate::progress::{Phase, ProgressEvent};
 pub use agent_release::{AgentInstaller, AgentRelease, AgentTarget, MissingAgent};
 pub use collapse::collapse_skipped;
 pub use contents::{contents, read_pieces};
+pub use counts::count_outcomes;
 pub use error::RestoreError;
 pub use item_selection::{RestoreFilter, RestoreItemSelection, qualified_path};
 pub use journal::{JournalRecord, RestoreJournal};

@@ -26,7 +26,7 @@ use crate::export::{ExportKind, ExportWriter};
 use crate::opened::{OpenedPoint, PointError};
 use crate::point_store::{BundleEntry, PointInfo, ProofInfo, read_small};
 use crate::progress::{NoProgress, Progress};
-use crate::source::{Entry, MemorySource, Source, list_all};
+use crate::source::{Entry, Source, list_all};
 
 /// Duration of the hold. Users who need overwritten data notice within days.
 const HOLD_MILLIS: u64 = 7 * 24 * 60 * 60 * 1000;
@@ -150,8 +150,7 @@ impl SafetyFile {
         target: &str,
         record: JournalRecord,
     ) -> Result<PathBuf, RestoreError> {
-        let source = Arc::new(MemorySource::new(Self::SOURCE, record.items));
-        Self::of_source(point, directory, target, source).await
+        Self::of_source(point, directory, target, record.into_source()).await
     }
 
     /// Writes a safety file with the items of a source that is in memory, and returns its path.

@@ -102,6 +102,11 @@ impl<'p> RestoreUndo<'p> {
                 }
                 items.insert(item.path.clone(), item);
             }
+            for difference in part.differences().await? {
+                let item =
+                    items.get_mut(&difference.path).filter(|it| it.action != UndoAction::Keep);
+                item.into_iter().for_each(|it| it.lines.clone_from(&difference.rendered.lines));
+            }
         }
         Ok(Self { plan, items: items.into_values().collect() })
     }
@@ -158,6 +163,9 @@ pub struct UndoItem {
     /// Whether this is a conflict that only `--allow-data-loss` resolves.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub data_loss: bool,
+    /// The diff from the current content to the one that is put back, without secret values.
+    #[serde(skip)]
+    pub lines: Vec<String>,
 }
 
 /// The current state of an item that a restore planned to change.
@@ -173,7 +181,13 @@ pub enum UndoItemState {
 
 impl UndoItem {
     pub fn new(path: impl Into<String>, action: UndoAction, reason: impl Into<String>) -> Self {
-        Self { path: path.into(), action, reason: reason.into(), data_loss: false }
+        Self {
+            path: path.into(),
+            action,
+            reason: reason.into(),
+            data_loss: false,
+            lines: Vec::new(),
+        }
     }
 
     /// Decides the action for an item. `existed` is whether it existed before the restore.

@@ -28,8 +28,14 @@ struct LoggedItem {
     is_in_flight: bool,
 }
 
+impl LoggedItem {
+    fn is_unknown(&self) -> bool {
+        self.is_in_flight && self.change != Some(WriteResult::Written)
+    }
+}
+
 /// Items by target and path.
-type LoggedItems = BTreeMap<(Arc<str>, Vec<u8>), LoggedItem>;
+type LoggedItems = BTreeMap<Arc<str>, BTreeMap<Box<[u8]>, LoggedItem>>;
 
 /// The writes of one restore. Clones share their entries.
 #[derive(Clone, Default)]
@@ -77,9 +83,18 @@ impl WriteLog {
         let is_synced = lock(&self.created)
             .as_ref()
             .is_some_and(|file| crate::files::durable::sync(file).is_ok());
-        if is_synced && self.snapshot().unknown.is_empty() {
+        if is_synced && !self.any(LoggedItem::is_unknown) {
             self.add_created(CreatedIds::END);
         }
+    }
+
+    /// Returns whether an item was changed, or may have been.
+    pub fn has_changes(&self) -> bool {
+        self.any(|item| item.is_unknown() || item.change.is_some())
+    }
+
+    fn any(&self, is_wanted: impl Fn(&LoggedItem) -> bool) -> bool {
+        lock(&self.items).values().flat_map(BTreeMap::values).any(is_wanted)
     }
 
     /// Returns a handle that attributes its entries to `destination`.
@@ -119,7 +134,7 @@ impl WriteLog {
 
     fn update(&self, path: &[u8], change: impl FnOnce(&mut LoggedItem)) {
         let mut items = lock(&self.items);
-        change(items.entry((self.target.clone(), path.to_vec())).or_default());
+        change(items.entry(self.target.clone()).or_default().entry(path.into()).or_default());
     }
 
     /// Returns the final writes of a process that is about to exit. Any thread that begins another
@@ -133,12 +148,13 @@ impl WriteLog {
     pub fn snapshot(&self) -> RestoreWrites {
         let mut writes = RestoreWrites::default();
         let items = lock(&self.items);
-        for ((target, path), item) in &*items {
-            let list = match (item.change, item.is_in_flight) {
-                (Some(WriteResult::Written), _) => &mut writes.written,
-                (_, true) => &mut writes.unknown,
-                (Some(WriteResult::Deleted), false) => &mut writes.deleted,
-                (Some(WriteResult::Unchanged) | None, false) => continue,
+        let all = items.iter().flat_map(|(to, items)| items.iter().map(move |item| (to, item)));
+        for (target, (path, item)) in all {
+            let list = match item.change {
+                _ if item.is_unknown() => &mut writes.unknown,
+                Some(WriteResult::Written) => &mut writes.written,
+                Some(WriteResult::Deleted) => &mut writes.deleted,
+                Some(WriteResult::Unchanged) | None => continue,
             };
             let path = if path.is_empty() { ".".into() } else { String::from_utf8_lossy(path) };
             list.push(WrittenItem { to: target.to_string(), path: path.into_owned() });

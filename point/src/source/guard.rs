@@ -9,13 +9,20 @@ use bundle::Manifest;
 use proto::env::{BlockingPanicked, BoxFuture, Env};
 use proto::fleet_client::FleetClient;
 use proto::{ApiError, v1};
-use proto_types::{Code, Epoch, FindingKind, LogTime, Sequence, SessionId};
+use proto_types::{ClusterId, Code, Epoch, FindingKind, LogTime, Sequence, SessionId};
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
+use super::findings::send_batch;
 use super::{ChangeWatcher, SourceConfig};
 use crate::files::HomeError;
 use crate::keys::pin_store::KnownHeads;
+use crate::opened::{DecryptionKey, OpenedPoint, PointError};
+use crate::point_store::{FleetPointStore, PointSelector};
+
+/// The file in the state directory that records the restores that users have requested from the agent.
+/// The agent empties it if that directory is outdated.
+pub const REQUEST_LEDGER_FILE: &str = "requests.json";
 
 /// A backup that was acknowledged by, or found on, the coordinators.
 #[derive(Clone)]
@@ -79,6 +86,7 @@ pub struct GuardContext<'a> {
     /// The agent's state directory.
     pub state_dir: &'a Path,
     pub env: &'a Env,
+    pub host: &'a Arc<dyn GuardHost>,
     /// Stops the tasks that the guards start.
     pub stop: &'a CancellationToken,
 }
@@ -94,6 +102,10 @@ pub trait GuardHost: Send + Sync {
 
     /// Makes the state directory durable, for an agent in a pod that has no persistent volume.
     fn persist_state(&self) -> BoxFuture<'_, Result<(), HomeError>>;
+
+    /// Delays a reload of the configuration until the result is dropped. [`SourceGuard::act`] must
+    /// not call it.
+    fn delay_reload(&self) -> BoxFuture<'_, Box<dyn Send + '_>>;
 
     /// Raises a finding.
     fn raise(&self, finding: v1::Finding) -> BoxFuture<'_, Result<(), ApiError>>;
@@ -116,11 +128,34 @@ pub trait GuardHost: Send + Sync {
 /// active instance.
 pub struct AgentBackupAccess {
     pub client: Arc<FleetClient>,
+    pub cluster: ClusterId,
     pub cluster_name: String,
     pub epoch: Epoch,
     pub instance: SessionId,
     pub keyring: Arc<bundle::Keyring>,
     pub heads: KnownHeads,
+}
+
+impl AgentBackupAccess {
+    /// Opens a backup of the agent's cluster.
+    #[proto::boxed]
+    pub async fn open(
+        &self,
+        selector: PointSelector,
+        env: &Env,
+    ) -> Result<OpenedPoint, PointError> {
+        let (client, purpose) = (self.client.clone(), v1::ReadPurpose::Restore);
+        let store = FleetPointStore::open(client, &self.cluster_name, selector, purpose).await?;
+        let key = DecryptionKey::Keyring(self.keyring.clone());
+        OpenedPoint::open(Arc::new(store), &key, &mut self.heads.clone(), env).await
+    }
+
+    /// Fails unless this is the active agent (invariant E1), from which alone the coordinators accept
+    /// even an empty report.
+    #[proto::boxed]
+    pub async fn require_active(&self) -> Result<(), ApiError> {
+        send_batch(&self.client, self.epoch, Vec::new(), Vec::new()).await
+    }
 }
 
 /// An error from an operation that a guard requested of the agent.

@@ -44,7 +44,8 @@ pub type Groups = Vec<(Vec<u8>, GroupScope)>;
 pub struct LossRules {
     /// How two versions of an item are compared; `None` if the item does not count.
     pub comparison: fn(&Item) -> Option<Comparison>,
-    /// The groups that a path belongs to, besides the whole source.
+    /// The groups that a path belongs to, besides the whole source. If two paths in one directory
+    /// have the same groups, so must all paths between them.
     pub groups: fn(&[u8]) -> Groups,
     /// Where the item at a path is, for the scope of a loss.
     pub place: fn(&[u8]) -> ItemPlace,

@@ -29,7 +29,7 @@ pub use bundle::Xattr as Attribute;
 pub use change_watcher::{ChangeWatcher, ChangeWatchers};
 pub use guard::{
     AgentBackupAccess, GuardContext, GuardError, GuardHost, ObservedPoint, PointListener,
-    SourceGuard,
+    REQUEST_LEDGER_FILE, SourceGuard,
 };
 pub use issue::{IssueDetails, IssueScope, SourceIssue};
 pub use kind::{

@@ -26,7 +26,7 @@ proto_types::finding_kinds! {
     NOT_READY = "source-not-ready", Warning, ByItself,
         "see the agent's log for the cause. If no Vault server recovers, see \
          docs/operations/vault-lost.md. If a NeuVector import does not finish, repeat it, or run \
-         `strongroom restore --cluster NAME --point NUMBER --to-neuvector` with the number of the \
+         `strongroom restore --cluster NAME --backup NUMBER --to-neuvector` with the number of the \
          last complete backup";
     /// Some items in a source could not be read. New backups are marked incomplete. They contain
     /// the last readable version of each item, if there is one.
@@ -74,20 +74,20 @@ proto_types::finding_kinds! {
     /// replaced and much less data or fewer files remain. An unmounted volume can cause this.
     /// The last backup before the loss is protected from pruning while this finding is active.
     EMPTIED = "source-emptied", Warning, Either,
-        "if this was not intended, check for an unmounted volume, or run `strongroom restore --point ID`. If it was intended, run `strongroom \
+        "if this was not intended, check for an unmounted volume, or run `strongroom restore --backup ID`. If it was intended, run `strongroom \
          finding clear`. Clearing the finding allows that backup to be pruned";
     /// A directory or namespace that had five or more items is now empty. The
     /// last backup before the loss is protected from pruning while this finding is active.
     PART_EMPTIED = "source-part-emptied", Warning, Either,
         "the agent's log names the directory or namespace. If this was not intended, check for an unmounted \
-         volume, or run `strongroom restore --point ID`. \
+         volume, or run `strongroom restore --backup ID`. \
          If it was intended, run `strongroom finding clear`. Clearing the finding allows that \
          backup to be pruned";
     /// A source lost most of its bytes because a large file is now almost empty, as after a failed dump.
     /// The last backup before the loss is protected from pruning while this finding is active.
     FILES_EMPTIED = "source-files-emptied", Warning, Either,
         "see the agent's log for the file name. If this was not intended, recreate the file, or \
-         run `strongroom restore --point ID`. If it was \
+         run `strongroom restore --backup ID`. If it was \
          intended, run `strongroom finding clear`. Clearing the finding allows that backup to be \
          pruned";
     /// A source lost all or most of its encryption keys. Examples are Vault's unseal keys and
@@ -95,7 +95,7 @@ proto_types::finding_kinds! {
     /// five keys are gone. The last backup before the loss is protected from pruning while this finding is
     /// active.
     KEYS_GONE = "source-keys-gone", Warning, Either,
-        "if this was not intended, check the source's `keys` in agent.toml, or run `strongroom restore --point ID`. If it was intended, run \
+        "if this was not intended, check the source's `keys` in agent.toml, or run `strongroom restore --backup ID`. If it was intended, run \
          `strongroom finding clear`. Clearing the finding allows that backup to be pruned";
     /// A source was removed from `agent.toml`. Its data remains in older backups, and the last
     /// of those is protected from pruning while this finding is active.

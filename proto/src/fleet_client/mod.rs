@@ -346,6 +346,11 @@ impl FleetClient {
         (channel.clone(), address.clone())
     }
 
+    /// Returns a channel with a connection of its own, and so with its own flow-control window.
+    pub fn separate_channel(&self, address: &str) -> Channel {
+        new_endpoint(&self.env, &self.tls, address).channel
+    }
+
     /// Waits until another bundle read fits in the coordinators' request limit. Keep the permit until
     /// the read ends.
     #[proto::boxed]

@@ -31,7 +31,10 @@ impl RestoreTargetKind {
 
 /// Validates a report, and returns the action name and the text of its audit entry.
 pub fn describe(request: &RecordBackupUseRequest) -> Result<(&'static str, String), ApiError> {
-    if request.sequence == 0 {
+    // A restore can fail before it has selected a backup.
+    let has_failed =
+        matches!(&request.usage, Some(Usage::Restore(it)) if it.result() == RestoreResult::Failed);
+    if request.sequence == 0 && !has_failed {
         return Err(invalid("sequence: backup numbers start at 1"));
     }
     match &request.usage {

@@ -31,8 +31,8 @@ const HOST: &str = "127.0.0.1";
 const CONNECTION_LIMITS: ConnectionLimits = ConnectionLimits { all: 512, of_one_address: 512 };
 /// Longer than the 90 seconds after which Go clients close an idle connection.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
-/// The rest of a longer request body is discarded.
-const BODY_BYTES_MAX: usize = 64 << 10;
+/// The rest of a longer request body is discarded. An API server has the same limit.
+const BODY_BYTES_MAX: usize = 3 << 20;
 
 /// An authenticated request.
 #[derive(Debug, Default)]
@@ -42,6 +42,9 @@ pub struct HttpRequest {
     pub target: String,
     /// The `Accept` header.
     pub accept: String,
+    pub content_type: String,
+    /// Whether an `Impersonate-` header asks for another user's view.
+    pub is_impersonated: bool,
     pub body: Vec<u8>,
 }
 
@@ -50,8 +53,8 @@ pub struct HttpRequest {
 pub struct HttpResponse {
     pub status: u16,
     pub content_type: &'static str,
-    /// The text of a `Warning` header, without quotes or backslashes.
-    pub warning: Option<String>,
+    /// The text of each `Warning` header.
+    pub warnings: Vec<String>,
     pub body: Vec<u8>,
     /// How long the response stays open after the body, for clients that expect a stream.
     pub keep_open: Option<Duration>,
@@ -60,7 +63,7 @@ pub struct HttpResponse {
 impl HttpResponse {
     /// Creates a response that ends after its body.
     pub const fn new(status: u16, content_type: &'static str, body: Vec<u8>) -> Self {
-        Self { status, content_type, warning: None, body, keep_open: None }
+        Self { status, content_type, warnings: Vec::new(), body, keep_open: None }
     }
 }
 
@@ -146,11 +149,13 @@ impl RequestHandler {
             let data = frame.into_data().unwrap_or_default();
             body.extend_from_slice(&data[..data.len().min(BODY_BYTES_MAX - body.len())]);
         }
-        let accept = head.headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
+        let text = |name| head.headers.get(name).and_then(|value| value.to_str().ok());
         let request = HttpRequest {
             method: head.method.to_string(),
             target: head.uri.path_and_query().map(ToString::to_string).unwrap_or_default(),
-            accept: accept.unwrap_or_default().to_owned(),
+            accept: text(header::ACCEPT).unwrap_or_default().to_owned(),
+            content_type: text(header::CONTENT_TYPE).unwrap_or_default().to_owned(),
+            is_impersonated: head.headers.keys().any(|it| it.as_str().starts_with("impersonate-")),
             body,
         };
         let (reply, response) = oneshot::channel();
@@ -161,7 +166,7 @@ impl RequestHandler {
 }
 
 fn encode(response: HttpResponse) -> Response<ResponseBody> {
-    let HttpResponse { status, content_type, warning, body, keep_open } = response;
+    let HttpResponse { status, content_type, warnings, body, keep_open } = response;
     let mut response = Response::new(ResponseBody {
         data: (!body.is_empty()).then(|| body.into()),
         end: keep_open.map(|duration| Box::pin(tokio::time::sleep(duration))),
@@ -171,9 +176,10 @@ fn encode(response: HttpResponse) -> Response<ResponseBody> {
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    if let Some(Ok(value)) = warning.map(|text| HeaderValue::from_str(&format!("299 - \"{text}\"")))
-    {
-        headers.insert(header::WARNING, value);
+    for text in warnings {
+        if let Ok(value) = HeaderValue::from_bytes(format!("299 - {text:?}").as_bytes()) {
+            headers.append(header::WARNING, value);
+        }
     }
     response
 }

@@ -36,7 +36,7 @@ proto_types::finding_kinds! {
     /// `agent.toml`.
     CONTROLLER_EMPTY = "controller-empty", Critical, ByItself,
         "restore the objects from that backup with `strongroom restore --cluster NAME \
-         --point NUMBER --to-kubernetes`. To restore them automatically, set auto_restore = \"on_empty\"";
+         --backup NUMBER --to-kubernetes`. To restore them automatically, set auto_restore = \"on_empty\"";
     /// Kubernetes objects that a monitored controller managed in the last seven days are
     /// missing. The agent started
     /// with an empty `state_dir`, so it cannot tell whether the objects were deleted on purpose. It
@@ -46,14 +46,14 @@ proto_types::finding_kinds! {
     CONTROLLER_IN_DOUBT = "controller-in-doubt", Warning, ByPerson,
         "if you need the objects, restore the last backup that contains them with `strongroom \
          restore --cluster NAME \
-         --point NUMBER --to-kubernetes`. Then run `strongroom finding clear`";
+         --backup NUMBER --to-kubernetes`. Then run `strongroom finding clear`";
     /// A workload that the agent monitors restarted without its objects, and the automatic
     /// restore failed. The agent restores them because you set `auto_restore = "on_empty"`. It
     /// monitors NeuVector's controller, and the workloads under `[[sources.controllers]]` in
     /// `agent.toml`.
     CONTROLLER_RESTORE_FAILED = "controller-restore-failed", Critical, ByItself,
         "see unrestored.txt in the agent's state_dir for the cause. The agent keeps retrying; to \
-         restore manually, run `strongroom restore --cluster NAME --point NUMBER --to-kubernetes`";
+         restore manually, run `strongroom restore --cluster NAME --backup NUMBER --to-kubernetes`";
     /// A monitored controller restarted, the objects that it manages were gone, and the agent
     /// restored them. The agent did this because you set `auto_restore = "on_empty"`. The backup
     /// named in this finding has the state from just before the restore. For NeuVector, that

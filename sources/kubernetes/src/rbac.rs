@@ -24,6 +24,8 @@ pub struct RbacAccount {
     pub lists_all_kinds: bool,
     /// Whether it also restores.
     pub restores: bool,
+    /// Whether it runs `Restore` resources.
+    pub restore_requests: bool,
     /// The controllers that it monitors and may restore automatically.
     pub controllers: Vec<MonitoredController>,
     /// The Secret in this cluster that holds the cluster key.
@@ -164,6 +166,9 @@ pub fn rbac<'a>(
             "resources": ["clusterroles", "roles"], "verbs": ["bind", "escalate"],
         }));
     }
+    if account.restore_requests {
+        rules.extend(super::restore_requests::rbac_rules());
+    }
     let mut objects = vec![account.object()];
     objects.extend(account.cluster_role(&account.name, &rules));
     objects.extend(account.for_store_secret());
@@ -253,6 +258,7 @@ mod tests {
             follows: true,
             lists_all_kinds: false,
             restores,
+            restore_requests: false,
             controllers: Vec::new(),
             store_secret: None,
         };

@@ -44,6 +44,7 @@ impl SourceSettings for KubernetesConfig {
             // These settings control timing and monitoring, and do not affect a backup's content.
             on_change: _,
             controllers: _,
+            restore_requests: _,
             configured_excludes: _,
             // `exclude` includes it.
             cluster_key_secret: _,
@@ -98,6 +99,7 @@ impl SourceSettings for KubernetesConfig {
     }
 
     fn guards(&self, watch: &GuardContext<'_>) -> Vec<Box<dyn SourceGuard>> {
+        crate::restore_requests::start(self, watch);
         auto_restore::monitor::guards(self, watch)
     }
 }

@@ -8,7 +8,7 @@ proto_types::finding_kinds! {
     /// stay down after the next restart of its controllers.
     SECRET_REPLACED = "source-neuvector-secret-replaced", Critical, ByPerson,
         "restore the previous Secret before any NeuVector controller restarts and before anyone \
-         changes NeuVector's configuration. `strongroom backup history store-secret.json --cluster NAME --kek kek.key -o \
+         changes NeuVector's configuration. `strongroom history store-secret.json --cluster NAME --kek kek.key -o \
          wide` lists each version with a command that writes it to a file. Run the listed command \
          for the last version before this finding, and pass the file to `kubectl replace -f`. \
          Skip these steps if NeuVector was reinstalled. Then run \
@@ -25,7 +25,7 @@ proto_types::finding_kinds! {
     /// you can still restore those keys from the latest backup.
     SECRET_WRONG = "source-neuvector-secret-wrong", Critical, ByItself,
         "do not save anything in NeuVector until the Secret is restored. Get it from the last \
-         complete backup with `strongroom restore --cluster NAME --point NUMBER \
+         complete backup with `strongroom restore --cluster NAME --backup NUMBER \
          --kek kek.key --to DIR --source \
          SOURCE --include store-secret.json`, and pass that file to `kubectl replace -f`. If there is no such backup, re-enter the values listed in \
          skipped.txt in the agent's state_dir";
@@ -53,7 +53,7 @@ proto_types::finding_kinds! {
     /// them again. NeuVector still uses the damaged values as passwords.
     DAMAGED = "source-neuvector-damaged", Critical, ByItself,
         "re-enter the values, or restore the affected settings from the last complete backup with \
-         `strongroom restore --cluster NAME --point NUMBER --to-neuvector --include PATH`. \
+         `strongroom restore --cluster NAME --backup NUMBER --to-neuvector --include PATH`. \
          The damaged fields are listed in \
          skipped.txt in the agent's state_dir";
     /// NeuVector is older than 5.4.7. It encrypts with a hard-coded key that all installations

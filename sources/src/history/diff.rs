@@ -71,7 +71,7 @@ pub async fn diff(
         info: points[side].info(),
         beside: &beside[side],
     });
-    let detail = DiffDetail { is_full, assigns_groups: false };
+    let detail = DiffDetail { is_full, ..DiffDetail::default() };
     let rendered = render_changes(&[BackupComparison { sides, pairs: &pairs }], detail).await?;
     let mut diff = PointDiff { added: Vec::new(), removed: Vec::new(), changed: Vec::new() };
     for (pair, rendered) in pairs.iter().zip(rendered.into_iter().flatten()) {

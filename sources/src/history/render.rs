@@ -55,6 +55,8 @@ pub struct DiffDetail {
     pub is_full: bool,
     /// Determine each item's group.
     pub assigns_groups: bool,
+    /// Show what an added or deleted Kubernetes object contains.
+    pub shows_contents: bool,
 }
 
 fn diff_renderers() -> impl Iterator<Item = &'static DiffRenderer> {
@@ -200,6 +202,8 @@ fn plan<'a>(
                 && (root.is_some() || pair.sides().iter().flatten().any(|item| has_renderer(item, root)));
         let (mut rendered, is_compared) =
             render_from_manifest(pair, diff_renderer.is_some(), is_key, root.is_some());
+        let is_whole = pair.before.is_none() && matches!(pair.item.kind, ItemKind::Object);
+        let is_compared = is_compared || detail.shows_contents && is_whole;
         let diff_renderer = diff_renderer.unwrap_or(&FILE_RENDERER);
         if detail.assigns_groups {
             rendered.home = (diff_renderer.home)(&pair.item, &[]);
@@ -337,7 +341,7 @@ async fn run(
             let rendered = &mut all[job.number][task.place];
             let own: Vec<FetchedContent> = fetched.by_ref().take(task.needs().count()).collect();
             let own: Result<Vec<ItemPlaintext>, _> = own.into_iter().collect();
-            let own = match lacking.clone().map_or(own, Err) {
+            let mut own = match lacking.clone().map_or(own, Err) {
                 Ok(own) => own,
                 Err((sequence, reason)) => {
                     if task.is_compared {
@@ -351,6 +355,10 @@ async fn run(
             let item = &task.pair.item;
             if let Some(newest) = own.last().filter(|_| detail.assigns_groups) {
                 rendered.home = (job.diff_renderer.home)(item, newest);
+            }
+            if task.is_compared && own.len() == 1 {
+                let absent_side = usize::from(task.pair.change == ItemChangeKind::Deleted);
+                own.insert(absent_side, ItemPlaintext::default());
             }
             let Ok(contents) = <[ItemPlaintext; 2]>::try_from(own) else { continue };
             if item.kind != ItemKind::Record && contents[0] == contents[1] {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use bundle::{Item, ItemKey, Proof, ProofState};
 use point::history::item_comparison::have_same_keys;
+use point::history::items::find;
 use point::history::{BackupView, HistoryItemFilter, ItemChangeKind, ItemPair, LayeredItems};
 use point::point_store::PointInfo;
 use proto_types::{BundleId, LogTime};
@@ -147,6 +148,20 @@ impl Timeline {
             stretches.push(ItemVersionRun { change, first, last, item, pair });
         }
         all
+    }
+
+    /// Returns the root record or a context file from the first backup of a run.
+    pub fn beside(&self, run: &ItemVersionRun<'_>, key: &ItemKey) -> Option<&Item> {
+        match run.pair {
+            Some((step, _)) => find(&self.steps[step].beside[1], key),
+            None => self.oldest.get(key),
+        }
+    }
+
+    /// Returns the selected items of the oldest backup as additions, in key order.
+    pub fn first_versions(&self) -> Vec<ItemPair> {
+        let added = |item| ItemPair::of((None, Some(item)), true, &*self.wanted);
+        self.oldest.iter().filter_map(added).collect()
     }
 
     /// Returns an index for choosing the backup from which to restore each run.

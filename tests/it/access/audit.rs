@@ -227,7 +227,7 @@ async fn check_filters(fleet: &Fleet, all: &[Value]) {
     assert!(!since.is_empty() && since.iter().all(|e| e["time"].as_str() >= Some(cut)));
     let slips = ["audit", "list", "--act", "commit-piont", "--actor", "agent"];
     let stderr = Cli::finish(cli.table_command(&slips)).await.success().stderr;
-    assert!(stderr.contains("--act \"commit-piont\""), "{stderr}");
+    assert!(stderr.contains("--action \"commit-piont\""), "{stderr}");
     assert!(!stderr.contains("--actor"), "{stderr}");
     let refused = cli.run(&["audit", "list", "--cluster", "nowhere"]).await;
     refused.assert_refused("no such cluster", Code::ClusterNotFound, &["nowhere"]);

@@ -253,7 +253,7 @@ async fn enroll_detects_substituted_recovery_key() {
     refused.assert_refused(
         "another recovery key",
         Code::WrongKey,
-        &[text(&strange), "--recovery-key"],
+        &[text(&strange), "--recovery-pub"],
     );
     // The reverse case: a coordinator offers a different recovery key.
     let certificate = fleet.certify("liar", Who::Coordinator(NodeId::new(1)));

@@ -218,7 +218,7 @@ async fn failed_logins_change_nothing(it: &SsoFleet, ann: &Cli) {
 
     let (admin, new) = (Cli::with_operator_dir(&it.fleet.operator()), it.machine("new"));
     for (machine, flags, code, cause) in [
-        (&admin, &[it.profile.as_str()][..], Code::AlreadyExists, "--operator-dir"),
+        (&admin, &[it.profile.as_str()][..], Code::AlreadyExists, "--user-dir"),
         (&new, &[], Code::InvalidArgument, "profile is missing"),
         (&new, &[it.fleet.hosts[0].address()], Code::InvalidArgument, "not an SSO profile"),
     ] {

@@ -397,7 +397,7 @@ async fn slow_mass_deletion_survives_retention_and_restore_names_it() {
     let arguments =
         ["restore", "--point", "harbour@5", "--dry-run", "--to", text(&to), "--kek", text(&kek)];
     let partial = Cli::finish(agent.cli.table_command(&arguments)).await.success();
-    assert!(partial.stderr.contains("--point harbour@1"), "{}", partial.stderr);
+    assert!(partial.stderr.contains("--backup harbour@1"), "{}", partial.stderr);
     let arguments: Vec<&str> = command.split(' ').skip_while(|word| *word != "restore").collect();
     assert_eq!(agent.cli.json(&arguments).await["held_backups"], Value::Null);
     assert_eq!(count_files(&to), 20);

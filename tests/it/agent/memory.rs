@@ -122,3 +122,61 @@ async fn memory_of_a_restore_stays_under_164_mebibytes() {
     let peak = peaks().await.restore;
     assert!(peak < 164, "{peak} MiB resident");
 }
+
+#[tests::second_tier]
+async fn memory_for_a_large_file_stays_under_32_mebibytes() {
+    let fleet = Fleet::start_single().await;
+    let source = fleet.scratch("source");
+    many(&source, 1);
+    let agent = Agent::enroll(&fleet, "harbour", &source, &[]).await;
+    agent.backup().await;
+    let before = peak_mebibytes(agent.process_id()).unwrap();
+    std::fs::write(source.join("big"), tree::noise(100 << 20, 1)).unwrap();
+    agent.backup().await;
+    let growth = peak_mebibytes(agent.process_id()).unwrap().saturating_sub(before);
+    println!("{growth} MiB for a large file");
+    assert!(growth < 32, "{growth} MiB");
+}
+
+#[tests::second_tier]
+async fn memory_of_a_restore_grows_little_with_each_file() {
+    const FILES: usize = 100_000;
+    let fleet = Fleet::start_single().await;
+    let (source, scratch) = (fleet.scratch("source"), fleet.scratch("restored"));
+    many(&source, 1);
+    let agent = Agent::enroll(&fleet, "harbour", &source, &[]).await;
+    agent.backup().await;
+    let base = measure_restore(&agent, &scratch.join("one")).await;
+    many(&source, FILES);
+    agent.backup().await;
+    let peak = measure_restore(&agent, &scratch.join("all")).await;
+    let bytes_per_file = (peak.saturating_sub(base) << 20) / FILES as u64;
+    println!("{bytes_per_file} bytes per file");
+    assert!(bytes_per_file < 1250, "{bytes_per_file} bytes per file");
+    tree::assert_equal(&source, &scratch.join("all"));
+    // The journal has many pieces.
+    agent.cli.run(&["undo", "--yes", "--kek", &agent.kek().to_string_lossy()]).await.success();
+    assert!(!scratch.join("all").exists());
+}
+
+#[tests::second_tier]
+async fn restore_reads_each_written_file_once() {
+    const FILES: usize = 2500;
+    let fleet = Fleet::start_single().await;
+    let (source, scratch) = (fleet.scratch("source"), fleet.scratch("restored"));
+    many(&source, FILES);
+    let agent = Agent::enroll(&fleet, "harbour", &source, &[]).await;
+    agent.backup().await;
+    let mut restore = agent.cli.command(&["restore", "--cluster", &agent.cluster, "--kek"]);
+    restore.arg(agent.kek()).arg("--to").arg(scratch.join("to"));
+    let mut traced = std::process::Command::new("strace");
+    traced.args(["-f", "-e", "trace=openat,openat2", "-o"]).arg(scratch.join("calls"));
+    traced.arg(restore.get_program()).args(restore.get_args());
+    traced.envs(restore.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    tests::Cli::finish(traced).await.success();
+    tree::assert_equal(&source, &scratch.join("to"));
+    let calls = std::fs::read_to_string(scratch.join("calls")).unwrap();
+    let reads =
+        calls.lines().filter(|it| it.contains("\"f") || it.contains("/f") && it.contains("\"d0"));
+    assert_eq!(reads.count(), FILES);
+}

@@ -10,6 +10,7 @@ use proto::identity::Principal;
 use proto::v1;
 use proto_types::{BundleId, Code, NodeId};
 use tests::faults::malicious_coordinator::CallFault;
+use tests::faults::proxy::BlackholeProxy;
 use tests::wait::{WAIT_TIMEOUT, until_true};
 use tests::{Fleet, TestFleetSettings, text};
 use tokio::sync::Notify;
@@ -125,6 +126,26 @@ async fn split_backup_survives_leader_loss_and_is_pruned() {
     assert_eq!(config_bundles(&fourth), 5);
     until_disks_hold_only(&story, &[&third, &fourth]).await;
     assert_restores(&story, 4).await;
+}
+
+/// A connection carries a limited amount of data per round trip.
+#[tests::simulated(second_tier)]
+async fn split_backup_uses_several_connections_unless_it_is_limited() {
+    let mut story = splitting_agent(Fleet::start_single().await).await;
+    let link = BlackholeProxy::start(&story.fleet.address(1)).await;
+    let mut config = story.config();
+    (config.upload.split_bytes_min, config.coordinators) = (1, vec![link.address()]);
+    story.start_agent_with(config);
+    let mut connections = Vec::new();
+    for limit_bytes_per_second in [1 << 30, 0] {
+        let request = BackupRequest { full: true, limit_bytes_per_second, ..Default::default() };
+        let engine = story.engine.as_mut().unwrap();
+        Box::pin(engine.run(request, Arc::new(NoProgress))).await.unwrap();
+        engine.wait_for_caching().await;
+        connections.push(link.accepted());
+    }
+    assert!(connections[0] == 1 && connections[1] >= 4, "{connections:?}");
+    assert_restores(&story, 2).await;
 }
 
 #[tests::simulated(second_tier)]

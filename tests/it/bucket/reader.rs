@@ -169,7 +169,7 @@ async fn read_only_access_is_enough_for_every_command() {
         ("backup list harbor", Code::ClusterNotFound, "did you mean harbour"),
         ("backup show harbour@9", Code::PointNotFound, "backup list --from s3://"),
         ("backup list --stale", Code::InvalidArgument, "--stale"),
-        ("backup export harbour --out x --offline y", Code::InvalidArgument, "--offline"),
+        ("backup export harbour --out x --offline y", Code::InvalidArgument, "--data-dir"),
         ("backup history large --from x.srx", Code::InvalidArgument, "one bucket"),
     ] {
         machine.run(line, &[]).await.assert_refused(line, code, &[part]);

@@ -296,7 +296,7 @@ async fn restore_names_an_intact_backup_when_bundles_are_lost() {
     let absent: Vec<bool> = listed.as_array().expect("a list").iter().map(is_absent).collect();
     assert_eq!(absent, [true, true, false], "{listed}");
     let failed = agent.restore(&[], &fleet.scratch("nothing")).await;
-    failed.assert_refused("bundles are lost", Code::BundleNotFound, &["--point harbour@1"]);
+    failed.assert_refused("bundles are lost", Code::BundleNotFound, &["--backup harbour@1"]);
     assert_restores(&fleet, &agent, 1, &first).await;
 
     agent.start().await;

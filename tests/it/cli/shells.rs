@@ -72,8 +72,8 @@ async fn shells_complete_commands_flags_paths_clusters_and_backups() {
         (format!("backup show {begun}"), format!("backup show {name}@")),
         (format!("backup diff {name}@1 {name}@2"), format!("backup diff {name}@1 {name}@2")),
         (
-            format!("restore --cluster {name} --point q"),
-            format!("restore --cluster {name} --point {name}@"),
+            format!("restore --cluster {name} --backup q"),
+            format!("restore --cluster {name} --backup {name}@"),
         ),
     ];
     let typed: Vec<String> = cases.iter().map(|case| format!("strongroom {}", case.0)).collect();
@@ -122,7 +122,7 @@ async fn shells_complete_commands_flags_paths_clusters_and_backups() {
     let _ = Cli::for_fleet(&home.join("away"), &away, viewer.files());
     for directory in ["~/away", "nowhere"] {
         let mut asks = command_in_home("strongroom", &home);
-        let line = format!("strongroom --operator-dir {directory} restore --cluster ");
+        let line = format!("strongroom --user-dir {directory} restore --cluster ");
         asks.env("STRONGROOM_COMPLETE", "bash").args(["--", &line, ""]);
         let done = Cli::finish(asks).await;
         assert_eq!((done.exit, &*done.stdout, &*done.stderr), (0, "", ""), "{directory}");

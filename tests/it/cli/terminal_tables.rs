@@ -42,6 +42,7 @@ const COMMANDS: &[&str] = &[
     "cluster token list",
     "consul list FIXTURES/vault/format/tests/fixtures/consul/consul-1.7.3.snap",
     "explain",
+    "find --content o --kek DIR/harbour/state/kek.key",
     "find menu --kek DIR/harbour/state/kek.key",
     "find menu -o wide --kek DIR/harbour/state/kek.key",
     "finding list",

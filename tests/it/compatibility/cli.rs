@@ -69,13 +69,17 @@ async fn run_script(client: &Path, coordinator: &Path) -> Vec<Step> {
     let ports: Vec<Port> = (0..5).map(|_| Port::reserve()).collect();
     let mut variables: BTreeMap<_, _> =
         (1..).zip(&ports).map(|(n, port)| (format!("$PORT{n}"), port.address())).collect();
-    variables.insert("$DATA".into(), workspace().join("../shared/data").display().to_string());
+    let data = workspace().join("../shared/data").display().to_string();
+    variables.insert("$DATA".into(), data.clone());
     let directory = tempfile::tempdir().expect("a directory");
     let mut run = ScriptRun { client, coordinator, servers: BTreeMap::new(), variables, directory };
     let script = workspace().join("tests/it/compatibility/cli.txt");
     let script = std::fs::read_to_string(script).expect("the script");
     let mut steps = Vec::new();
-    for line in script.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
+    let has_inputs = |line: &&str| !line.contains("$DATA") || Path::new(&data).is_dir();
+    for line in
+        script.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).filter(has_inputs)
+    {
         steps.extend(run.line(line).await);
     }
     steps
@@ -261,4 +265,46 @@ fn compatibility_comparison_finds_lost_fields_and_metrics() {
     assert_eq!(lost(&old, &new), [".a[].c", ".d (type changed)"]);
     let old = metric_labels("# HELP a\na{x=\"1\",y=\"2\"} 1\nb 2\n");
     assert_eq!(lost(&old, &metric_labels("a{x=\"3\",z=\"4\"} 1\n")), [".a.y", ".b"]);
+}
+
+/// Checks that `current` has the flags and commands that a release lists in the help of `words`.
+fn check_spellings(program: &Path, words: &[&str], current: &clap::Command) -> usize {
+    let mut command = Command::new(program);
+    clear_inherited_env(&mut command);
+    let help = command.args(words).arg("--help").output().expect("the release runs").stdout;
+    let help = String::from_utf8_lossy(&help);
+    let (mut checked, mut lists_commands) = (0, false);
+    for line in help.lines().take_while(|line| *line != "Examples:") {
+        lists_commands = line == "Commands:" || lists_commands && !line.is_empty();
+        let name = line.get(2..).and_then(|rest| rest.split(' ').next()).unwrap_or_default();
+        if let Some(flag) = line.get(6..).and_then(|rest| rest.strip_prefix("--")) {
+            let flag = flag.split(' ').next().unwrap_or_default();
+            let is_it = |it: &clap::Arg| {
+                it.get_long() == Some(flag)
+                    || it.get_all_aliases().is_some_and(|all| all.contains(&flag))
+            };
+            assert!(current.get_arguments().any(is_it), "{words:?} lost --{flag}");
+            checked += 1;
+        } else if lists_commands && line.starts_with("  ") && !["", "help"].contains(&name) {
+            let inner =
+                current.find_subcommand(name).unwrap_or_else(|| panic!("{words:?} lost {name}"));
+            checked += check_spellings(program, &[words, &[name]].concat(), inner);
+        }
+    }
+    checked
+}
+
+#[tests::second_tier]
+async fn compatibility_every_released_command_and_flag_exists() {
+    let mut root = <cli::args::Cli as clap::CommandFactory>::command();
+    root.build();
+    for release in released::all("compatibility_every_released_command_and_flag_exists") {
+        let mut checked = 0;
+        for command in root.get_subcommands().filter(|it| it.get_name() != "help") {
+            for name in command.get_all_aliases().chain([command.get_name()]) {
+                checked += check_spellings(&release.program, &[name], command);
+            }
+        }
+        assert!(checked > 200, "{}: {checked} flags", release.commit);
+    }
 }

@@ -143,7 +143,7 @@ async fn bad_input_agent_config_and_key_errors_are_actionable() {
     // Errors in the operator directory.
     let empty = fleet.scratch("empty").display().to_string();
     let done = Cli::without_operator().run(&["--operator-dir", &empty, "status"]).await;
-    done.assert_refused("no operator.toml", Code::InvalidConfig, &["operator.toml", "--operator"]);
+    done.assert_refused("no operator.toml", Code::InvalidConfig, &["operator.toml", "--user-dir"]);
     let admin = fleet.operator(Role::Admin);
     let odd = fleet.scratch("odd");
     let cli = Cli::for_fleet(&odd, &fleet.addresses(), admin.files());

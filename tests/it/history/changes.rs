@@ -1,4 +1,4 @@
-//! Tests of file change tracking: `backup history`, `backup diff`, and `changes` across clusters.
+//! Tests of file change tracking: `history`, `backup diff`, and `changes` across clusters.
 
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;

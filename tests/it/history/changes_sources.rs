@@ -1,4 +1,4 @@
-//! Tests how `backup diff`, `backup history` and `changes` show differences between backups of
+//! Tests how `backup diff`, `history` and `changes` show differences between backups of
 //! Kubernetes, Vault, Consul and NeuVector, without revealing secret values.
 
 use serde_json::{Value, json};
@@ -15,7 +15,7 @@ async fn states(agent: &Agent, name: &str) -> Value {
     run_json_output(&[agent], &history).await["items"][0]["states"].take()
 }
 
-/// Returns the combined text and JSON output of `backup diff`, `backup history` and `changes` for
+/// Returns the combined text and JSON output of `backup diff`, `history` and `changes` for
 /// two backups.
 async fn combined_output(agent: &Agent, points: [u64; 2]) -> String {
     let ([old, new], mut output) = (points.map(|number| point(agent, number)), String::new());
@@ -206,7 +206,7 @@ async fn neuvector_changes_show_only_policy_values() {
     let failed = agent.backup().await;
     let rule = states(&agent, "object/config/policy/default/rule/3").await;
     let command = rule[0]["command"].as_str().expect("a restore command");
-    let names = |number| command.contains(&format!("--point {} ", point(&agent, number)));
+    let names = |number| command.contains(&format!("--backup {} ", point(&agent, number)));
     // The watcher may have added backups in between.
     assert!((second..failed).any(names), "{command}");
     let registry = states(&agent, "object/config/registry/quay-hub").await;

@@ -1,4 +1,4 @@
-//! Tests finding a deleted file in older backups: `backup history` lists its versions, and the
+//! Tests finding a deleted file in older backups: `history` lists its versions, and the
 //! `restore` error names the last backup that has it.
 
 use proto_types::Code;
@@ -52,7 +52,7 @@ async fn history_finds_deleted_file() {
     let ask = ["backup", "history", "menu[1].txt", "--cluster", &agent.cluster, "--kek", kek];
     let (given, to) = (point(gone), out.to_str().expect("UTF-8"));
     let by_id = ["restore", &given, "--include", "menu*", "--to", to, "--kek", kek];
-    let how = format!("--point {}", point(stew));
+    let how = format!("--backup {}", point(stew));
     agent.cli.run(&by_id).await.assert_refused("a positional ID", Code::NothingMatches, &[&how]);
     let history = agent.cli.json(&ask).await;
     let state = |change: &str, first, last| (change.to_owned(), point(first), point(last));

@@ -152,7 +152,7 @@ async fn enrolled_user_restores_without_key_flags() {
         .assert_cannot_restore(
             "harbour",
             &[&format!(
-                "strongroom access grant alice --cluster harbour --fingerprint {}",
+                "strongroom access grant alice --cluster harbour --user-fingerprint {}",
                 alice.fingerprint
             )],
         )
@@ -163,7 +163,7 @@ async fn enrolled_user_restores_without_key_flags() {
     admin.run(command).await.assert_refused(
         "no terminal",
         Code::InvalidArgument,
-        &["--fingerprint"],
+        &["--user-fingerprint"],
     );
     let other = admin.run(&format!("{command} --fingerprint {}", admin.fingerprint)).await;
     other.assert_refused("another key", Code::WrongKey, &[&alice.fingerprint]);

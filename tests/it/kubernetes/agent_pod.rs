@@ -153,9 +153,11 @@ async fn kubernetes_agent_pod_survives_losing_its_directory_and_secrets() {
     let enroll = [&["cluster", "enroll", "harbour"][..], &again[..]].concat();
     assert_eq!(fleet.run_as_admin(0, &enroll).await.error().0, "ALREADY_EXISTS");
     server.delete(KEY).await;
-    mount_token(&again).await;
-    assert_eq!(server.get(KEY).await["data"], keys);
+    // As under GitOps, the agent is back first, and its mounted token stays the used one.
     let pod = AgentPod::start(&fleet, "third");
+    pod.wait_for("enrollment_failed").await;
+    fleet.json(0, &enroll).await;
+    assert_eq!(server.get(KEY).await["data"], keys);
     pod.backup().await;
     let findings = fleet.json(0, &["finding", "list"]).await;
     let is_unexpected = |finding: &&Value| {

@@ -537,15 +537,15 @@ async fn kubernetes_a_restore_reports_unreadable_and_differing_objects() {
         KubeProxyFault::Refuse(403, body)
     };
     // One object cannot be read at all, one cannot be read back after the write, and one is changed
-    // by another client. A written object is read twice: for the undo journal and to compare it.
+    // by another client.
     proxy.add(&["GET", "/serviceaccounts/robot"], 1, forbidden("serviceaccounts"));
-    proxy.add_after(1, &["GET", "/secrets/db"], 2, forbidden("secrets"));
+    proxy.add_after(1, &["GET", "/secrets/db"], 1, forbidden("secrets"));
     // After a forbidden `get`, the restore lists the object by name.
-    for (kind, times) in [("serviceaccounts", 1), ("secrets", 2)] {
-        proxy.add(&["GET", &format!("/{kind}?"), "metadata.name"], times, forbidden(kind));
+    for kind in ["serviceaccounts", "secrets"] {
+        proxy.add(&["GET", &format!("/{kind}?"), "metadata.name"], 1, forbidden(kind));
     }
     let other = KubeProxyFault::Replace("as it was".to_owned(), "as somebody likes it".to_owned());
-    proxy.add_after(1, &["GET", "/configmaps/app"], 2, other.clone());
+    proxy.add_after(1, &["GET", "/configmaps/app"], 1, other.clone());
     let kubeconfig = proxy.kubeconfig_path();
     let done = restore_by(&agent, &kubeconfig, &["-n", "shop"]).await;
     assert_eq!((done.exit, done.error().0.as_str()), (6, "PARTIAL"), "{}", done.stderr);
@@ -562,7 +562,7 @@ async fn kubernetes_a_restore_reports_unreadable_and_differing_objects() {
 
     // All objects are written, but one differs from the backup.
     server.delete(&format!("{SHOP}/configmaps/app")).await;
-    proxy.add_after(1, &["GET", "/configmaps/app"], 2, other);
+    proxy.add_after(1, &["GET", "/configmaps/app"], 1, other);
     let done = restore_by(&agent, &kubeconfig, &["-n", "shop"]).await;
     assert_eq!((done.exit, done.error().0.as_str()), (6, "NOT_EQUAL"), "{}", done.stderr);
     assert_eq!(outcome(&done.json(), "core/ServiceAccount/shop/robot"), "created");
@@ -571,7 +571,7 @@ async fn kubernetes_a_restore_reports_unreadable_and_differing_objects() {
     server.delete(&format!("{SHOP}/configmaps/app")).await;
     let ending = r#""name":"app","deletionTimestamp":"2026-12-20T00:00:00Z""#.to_owned();
     let ending = KubeProxyFault::Replace(r#""name":"app""#.to_owned(), ending);
-    proxy.add_after(1, &["GET", "/configmaps/app"], 2, ending);
+    proxy.add_after(1, &["GET", "/configmaps/app"], 1, ending);
     let done = restore_by(&agent, &kubeconfig, &["-n", "shop"]).await;
     assert_eq!((done.exit, done.error().0.as_str()), (6, "NOT_EQUAL"), "{}", done.stderr);
     assert_eq!(note(&done.json(), "core/ConfigMap/shop/app"), "it is being deleted");

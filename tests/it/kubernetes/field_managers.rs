@@ -1,4 +1,4 @@
-//! Tests, against a real API server, that `changes` and `backup history` name the field manager
+//! Tests, against a real API server, that `changes` and `history` name the field manager
 //! that made a change, and never one that may not have made it.
 
 use std::time::{SystemTime, UNIX_EPOCH};

@@ -12,4 +12,5 @@ mod lost_cluster;
 pub(crate) mod objects;
 mod open;
 pub(crate) mod restore;
+mod restore_requests;
 pub(crate) mod shell;

@@ -20,6 +20,10 @@ const CRD: &str = r#"
     scope: Namespaced
     names: {kind: Quay, plural: quays, shortNames: [qy]}
     versions:
+    - name: v1beta1
+      served: true
+      storage: false
+      schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}
     - name: v1
       served: true
       storage: true
@@ -42,6 +46,12 @@ kubectl version -o json | jq .serverVersion.gitVersion
 kubectl api-resources --api-group apps --no-headers
 kubectl get qy -A -o wide --show-labels
 kubectl get quays -n shop --sort-by .spec.depth
+kubectl get quays.v1beta1.example.com -n shop -o jsonpath='{.items[*].apiVersion}'
+kubectl get secrets -n shop --sort-by .metadata.creationTimestamp -o custom-columns=NAME:.metadata.name,AT:.metadata.creationTimestamp
+kubectl diff -f frontend.yaml
+{ sed s/nginx:1/nginx:2/ frontend.yaml | kubectl diff -f - || echo "exit $?"; } | grep -E '^[-+] .*image|^exit'
+{ sed s/frontend/new/ frontend.yaml | kubectl diff -f - || echo "exit $?"; } | grep -E '^[-+] .*image:|^exit' | tr -d ' -'
+kubectl diff -f secret.yaml
 kubectl get quays -n shop -l 'example.com/tier notin (gold)' -o name
 kubectl get secrets -A --field-selector type=Opaque,metadata.name!=other -o name
 kubectl get deploy,quays,secrets -n shop -o json | jq -S '.items[] | del(.status, .metadata) + {name: .metadata.name}'
@@ -63,6 +73,22 @@ k9s_shows() {
 }
 "#;
 
+/// Runs its arguments in a pseudo-terminal with the shell `$0`, and prints the context in use there.
+const IN_TERMINAL: &str = r#"
+printf '%s\n' "$FIRST" 'kubectl config current-context | sed s/^/context=/' exit exit |
+    TERM=dumb script -qec "SHELL=$0 $(printf '%q ' "$@")" /dev/null
+"#;
+const PYTHON_CLIENT: &str = r#"
+from kubernetes import client, config, dynamic
+config.load_kube_config()
+client.CoreApi().get_api_versions()
+client.CoreV1Api().list_secret_for_all_namespaces()
+assert dynamic.DynamicClient(client.ApiClient()).resources.get(api_version="example.com/v1", kind="Quay").get().items
+frontend = client.AppsV1Api().read_namespaced_deployment("frontend", "shop")
+assert frontend.status.ready_replicas is None and frontend.metadata.creation_timestamp
+print("python:", client.VersionApi().get_code().git_version)
+"#;
+
 struct OpenTest {
     shell: KubeShell,
     /// Has kubectl, Helm and k9s.
@@ -76,6 +102,7 @@ impl OpenTest {
         clear_inherited_env(&mut command);
         command.current_dir(home).env("HOME", home).env("PATH", &self.path);
         command.env("TMPDIR", &self.temporary).env("SHELL", "/bin/sh");
+        command.env("PYTHON", peers::program("python-client").unwrap());
         command.env("KUBECONFIG", self.shell.server.kubeconfig("admin"));
         command
     }
@@ -129,11 +156,13 @@ async fn kubernetes_open_answers_like_the_api_server() {
     shell.write("chart/Chart.yaml", "{apiVersion: v2, name: cafe, version: 1.0.0}");
     shell.write(
         "secret.yaml",
-        "{apiVersion: v1, kind: Secret, metadata: {name: db}, stringData: {password: hunter2}}",
+        "{apiVersion: v1, kind: Secret, metadata: {name: db, namespace: shop}, stringData: {password: hunter2}}",
     );
     let create = "kubectl apply --validate=false -f secret.yaml
         kubectl create clusterrole shop:reader --verb get --resource pods
-        kubectl create deploy frontend --image nginx:1
+        kubectl create deploy frontend --image nginx:1 --dry-run=client -o json |
+            jq '.metadata.namespace = \"shop\" | del(.status, .. .creationTimestamp?)' >frontend.yaml
+        kubectl apply -f frontend.yaml
         helm4 install cafe chart -n shop --set color=red";
     shell.run(create).await;
     let backup = format!("{}@{}", agent.cluster, agent.backup().await);
@@ -156,15 +185,20 @@ async fn kubernetes_open_answers_like_the_api_server() {
         k9s_shows deployments frontend
         k9s_shows quays bertha
         stat -c 'mode %a' "$KUBECONFIG"
-        kubectl get secret/db -o yaml
+        kubectl get secret/db -o yaml | tee hidden.yaml
+        kubectl get pods 2>&1
+        "$PYTHON" -c '{PYTHON_CLIENT}'
         kubectl describe secret/db
         kubectl auth can-i list secrets
         # kubectl prints a refused patch, so this file must not have the backup's value.
         sed s/hunter2/changed/ secret.yaml >changed.yaml
         for refused in 'helm list' 'kubectl auth can-i delete secrets' 'kubectl --token wrong get ns' \
+            'kubectl auth can-i get secrets --as nobody' 'kubectl get deploy --as nobody' \
+            'kubectl get clusterrole cluster-admin' 'kubectl diff -f changed.yaml' \
             'kubectl apply -f changed.yaml' 'kubectl delete deploy/frontend' 'kubectl logs deploy/frontend'; do
             if $refused 2>&1; then exit 1; fi
         done
+        rm -f "$TMPDIR"/osrcp-*
         if grep -rl frontend "$TMPDIR"; then exit 1; fi
         kill -INT $PPID
         kubectl get deploy
@@ -175,7 +209,9 @@ async fn kubernetes_open_answers_like_the_api_server() {
     assert_eq!(hidden.exit, 42, "{}{}", hidden.stdout, hidden.stderr);
     let parts = ["mode 600", "password: KGhpZGRlbik=", "--include-secrets", "logged in", "nginx:1"];
     assert_mentions(&hidden.stdout, &parts);
-    assert_mentions(&hidden.stdout, &["no running Pods"]);
+    assert_mentions(&hidden.stdout, &["no running Pods", "python: v1.3", "cannot compare secret"]);
+    assert_mentions(&hidden.stdout, &["omit the Pod objects", "omit the ClusterRole objects"]);
+    assert_eq!(hidden.stdout.matches("what another user").count(), 2, "{}", hidden.stdout);
     assert_eq!(
         hidden.stdout.matches("is a backup, and is read-only").count(),
         2,
@@ -186,6 +222,43 @@ async fn kubernetes_open_answers_like_the_api_server() {
     assert!(!printed.contains("hunter2") && !printed.contains("aHVudGVyMg"), "{printed}");
     assert!(!printed.contains("has no namespace"), "{printed}");
     assert!(!agent.directory().join(".kube").exists());
+    test.assert_clean();
+
+    // The placeholders never reach a cluster, even without the annotations.
+    let apply = r#"kubectl create --dry-run=client -f hidden.yaml -n shop -o json >hidden.json
+        for filter in . 'del(.metadata.annotations)'; do
+            jq "$filter | del(.metadata.uid, .metadata.resourceVersion) | .metadata.namespace = \"default\"" hidden.json |
+                { if kubectl apply -n default -f - 2>&1; then exit 1; fi; } | grep 'is invalid'
+        done"#;
+    shell.run(apply).await;
+
+    // Startup files that select the live cluster, at once and before each prompt.
+    let live = text(&shell.server.kubeconfig("admin")).to_owned();
+    let hook = format!("export KUBECONFIG={live}; PS1=own:; live() {{ KUBECONFIG={live}; }}");
+    shell.write(".zshrc", &format!("{hook}; precmd_functions=(live)"));
+    shell.write(".config/fish/config.fish", &format!("set -gx KUBECONFIG {live}"));
+    for (program, bashrc) in [
+        ("bash", "PROMPT_COMMAND=live"),
+        ("bash", "PROMPT_COMMAND=live # nested"),
+        ("zsh", ""),
+        ("fish", ""),
+        ("bash", "exec zsh"),
+        ("bash", "exec fish"),
+        ("unknown", ""),
+    ] {
+        shell.write(".bashrc", &format!("{hook}; {bashrc}"));
+        let mut session = Command::new("bash");
+        session.args(["-c", IN_TERMINAL, program]);
+        session.env("FIRST", if bashrc.ends_with("nested") { "bash" } else { "true" });
+        let open = test.command(&agent.cli, &backup, "");
+        session.arg(open.get_program()).args(open.get_args());
+        let mut session = test.with_environment(session);
+        // Otherwise fish leaves a directory in TMPDIR.
+        session.env("XDG_RUNTIME_DIR", agent.directory());
+        let screen = Cli::finish(session).await.success().stdout;
+        let expected = [format!("({backup}) "), format!("context={backup}")];
+        assert_mentions(&screen, &expected.each_ref().map(String::as_str));
+    }
     test.assert_clean();
 
     // Without a command, the shell reads the script from standard input.

@@ -98,10 +98,10 @@ async fn drill_is_recorded_and_detects_damage_despite_cache() {
 
     for command in [
         "drill",
-        "drill --point 1",
-        "drill --cluster harbour --point 0",
-        "drill --cluster quay --point harbour@1",
-        "drill --all --point harbour@1",
+        "drill --backup 1",
+        "drill --cluster harbour --backup 0",
+        "drill --cluster quay --backup harbour@1",
+        "drill --all --backup harbour@1",
         "drill --all --kek key",
         "drill --cluster harbour --allow-workloads",
         "drill --cluster harbour --to-kubernetes --kek key",

@@ -98,6 +98,9 @@ async fn missed_rpo_is_shown_until_the_next_backup() {
     until_true("the finding clears", async || !has_finding().await).await;
     let text = assert_prints(&cli, &["status"], &["2h met"]).await;
     assert_eq!(summary(&text), "the only cluster is protected");
+    let text = assert_prints(&cli, &["status", "harbour"], &["2h met"]).await;
+    assert_eq!(summary(&text), "cluster harbour is protected");
+    assert_eq!(cli.run(&["status", "--cluster", "quay"]).await.error().0, "CLUSTER_NOT_FOUND");
     assert_eq!(protection().await["sources"][0]["rpo_missed"], false);
 
     agent.stop().await;

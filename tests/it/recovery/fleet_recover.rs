@@ -344,7 +344,7 @@ async fn damaged_catalog_and_unknown_root_need_consent() {
     let root = it.admin.json(&["fleet", "authority", "status"]).await["root"].take();
     let viewer = it.user("carol", "viewer").await;
     it.lose_coordinators();
-    it.assert_refused(&viewer, OFF, Code::AlreadyExists, &["--operator-dir"]).await;
+    it.assert_refused(&viewer, OFF, Code::AlreadyExists, &["--user-dir"]).await;
     let stranger = Cli::with_operator_dir(&it.fleet.directory().join("laptop"));
     it.assert_refused(&stranger, "--yes", Code::Unauthenticated, &["--ca-fingerprint"]).await;
     let wrong = format!("--ca-fingerprint {}", "0".repeat(64));

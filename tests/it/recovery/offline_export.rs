@@ -1,4 +1,4 @@
-//! Tests `backup export --offline`, which reads the data directory of a stopped coordinator.
+//! Tests `backup export --data-dir`, which reads the data directory of a stopped coordinator.
 
 use std::path::Path;
 
@@ -22,7 +22,7 @@ pub(super) fn make_source(source: &Path) {
     std::fs::write(source.join("keys/unseal"), "not for everybody").expect("made");
 }
 
-/// Runs `backup export --offline` on a data directory and returns the result, which may be an
+/// Runs `backup export --data-dir` on a data directory and returns the result, which may be an
 /// error.
 async fn export(data: &Path, more: &[&str]) -> tests::cli::CliOutput {
     let mut arguments = vec!["backup", "export", "--offline", text(data)];
@@ -228,5 +228,5 @@ async fn invariant_a1_offline_export_skips_and_reports_damaged_log() {
     let sure = ["coordinator", "recover", "--force-single", "--config", text(&config)];
     let sure = [&sure[..], &["--yes-i-lost-the-others", "coordinator-1"]].concat();
     let refused = Cli::without_operator().run(&sure).await;
-    refused.assert_refused("a damaged directory", Code::Damaged, &["backup export --offline"]);
+    refused.assert_refused("a damaged directory", Code::Damaged, &["backup export --data-dir"]);
 }

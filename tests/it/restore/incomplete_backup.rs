@@ -24,7 +24,7 @@ async fn incomplete_backup_restore_suggests_latest_complete_backup() {
     let out = fleet.scratch("out");
     let whole = agent.restore(&[], &out.join("whole")).await;
     whole.assert_refused("not proved", Code::Partial, &["source data"]);
-    assert!(whole.stderr.contains(&format!("--point {proved}")), "{whole:?}");
+    assert!(whole.stderr.contains(&format!("--backup {proved}")), "{whole:?}");
     assert_eq!(std::fs::read_to_string(out.join("whole/conf/a")).expect("restored"), "third");
     // A dry run and a partial restore also report it, but exit with code 0.
     for more in [&["--dry-run"][..], &["--include", "b"]] {

@@ -173,12 +173,12 @@ async fn invariant_b2_pruning_frees_disks_and_kept_backups_restore() {
         stdout.contains("between") && stdout.contains("or earlier"),
         "times across gaps: {stdout}"
     );
-    assert_eq!(stdout.matches("strongroom restore --point").count(), 3, "{stdout}");
+    assert_eq!(stdout.matches("strongroom restore --backup").count(), 3, "{stdout}");
     let to = fleet.scratch("never");
     let gone = agent.restore(&["--point", "3"], &to).await;
     gone.assert_refused("a point that went", Code::PointNotFound, &["strongroom audit list"]);
     let early = agent.restore(&["--at", "2020-01-01"], &to).await;
-    early.assert_refused("a time before all", Code::PointNotFound, &["--point harbour@2"]);
+    early.assert_refused("a time before all", Code::PointNotFound, &["--backup harbour@2"]);
     let audit = cli.json(&["audit", "list", "--act", "remove-points"]).await.to_string();
     assert!(audit.contains("point: 1") || audit.contains("points: 1"), "{audit}");
     assert_eq!(cli.json(&["finding", "list"]).await.to_string().matches("bundle").count(), 0);

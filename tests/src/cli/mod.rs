@@ -18,7 +18,7 @@ use crate::sim::scenario;
 /// A command that runs longer than this fails the test.
 const DEADLINE: Duration = Duration::from_secs(300);
 
-/// Runs CLI commands with a user's directory (`--operator-dir`).
+/// Runs CLI commands with a user's directory (`--user-dir`).
 #[derive(Debug, Clone)]
 pub struct Cli {
     operator: Option<PathBuf>,

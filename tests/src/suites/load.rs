@@ -3,7 +3,7 @@
 //!
 //! Each node, the legitimate clients and the hostile clients run on separate simulated hosts.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -36,6 +36,8 @@ const COMMITS_MIN: usize = 20;
 /// Size of the data that slow readers request. It exceeds any flow-control window.
 const BIG_BYTES: usize = 24 << 20;
 
+const POLICY: &str = "policies:\n  - name: all\n    clusters: {}\n    keep: {last: 2, yearly: 1}\n";
+
 /// A sample of a process's resource usage.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ProcessResourceUsage {
@@ -63,6 +65,8 @@ pub struct LoadTestOptions {
     pub lasts: Duration,
     /// Number of connections that only send permitted requests.
     pub crowd: usize,
+    /// Number of backups to commit at full speed before the hostile load.
+    pub history: usize,
     /// Whether to print each sample on standard error.
     pub verbose: bool,
 }
@@ -72,6 +76,8 @@ pub struct LoadTestOptions {
 pub struct LoadTestReport {
     /// Number of commits acknowledged during the test.
     pub commits: usize,
+    /// Number of the legitimate clients' backups that were not pruned by the end.
+    pub kept: usize,
     /// Highest commit latency.
     pub longest: Duration,
     /// Errors of commits that were rejected or timed out.
@@ -125,6 +131,7 @@ pub fn run(options: LoadTestOptions) -> LoadTestReport {
         let settings = TestFleetSettings {
             hosts: Some(hosts),
             has_slow_elections: false,
+            extra: "[retention]\ngrace_seconds = 2\n".to_owned(),
             ..TestFleetSettings::default()
         };
         let mut fleet = Fleet::start_with(settings).await;
@@ -139,6 +146,10 @@ async fn run_with(
     enemies: &tokio::runtime::Handle,
     options: LoadTestOptions,
 ) -> LoadTestReport {
+    // The policy needs no approval while the fleet has no clusters.
+    let (admin, policy) = (fleet.admin_cli(), fleet.scratch("policy").join("policy.yaml"));
+    std::fs::write(&policy, POLICY).expect("the directory is writable");
+    admin.run(&["policy", "apply", &policy.to_string_lossy()]).await.success();
     // A cluster with a compromised agent and a large backup.
     let mut taken = RawCluster::register(fleet, "taken-over").await;
     let mut noise = vec![0; BIG_BYTES / 2];
@@ -152,12 +163,16 @@ async fn run_with(
     drop((noise, contents));
 
     let tally = Arc::new(LoadWriterState::default());
+    tally.history.store(options.history, Ordering::SeqCst);
     let mut writers = Vec::new();
     for number in 0..3 {
         // Use the same retry policy as agents.
         let policy = RetryPolicy::default();
         let register = ClusterRegister::create(fleet, &format!("honest-{number}"), policy).await;
         writers.push(tokio::spawn(write(register, tally.clone())));
+    }
+    while tally.history.load(Ordering::SeqCst) > 0 && tally.lock().failed.is_empty() {
+        tokio::time::sleep(SAMPLE_INTERVAL).await;
     }
     tokio::time::sleep(Duration::from_secs(3)).await;
     let mut report = LoadTestReport::default();
@@ -203,6 +218,10 @@ async fn run_with(
     tally.over.store(true, Ordering::SeqCst);
     for writer in writers {
         writer.await.expect("a writer ends well");
+    }
+    for number in 0..3 {
+        let listed = admin.json(&["backup", "list", &format!("honest-{number}")]).await;
+        report.kept += listed.as_array().expect("a list of backups").len();
     }
     let written = tally.lock();
     report.commits = written.took.len();
@@ -252,6 +271,8 @@ fn attacks(
 struct LoadWriterState {
     count: AtomicBool,
     over: AtomicBool,
+    /// Number of commits that are still to be made without a pause.
+    history: AtomicUsize,
     written: Mutex<LoadCommitResults>,
 }
 
@@ -293,6 +314,9 @@ async fn write(register: ClusterRegister, tally: Arc<LoadWriterState>) {
                 return;
             }
         }
-        tokio::time::sleep(COMMIT_INTERVAL).await;
+        let one_less = |left: usize| left.checked_sub(1);
+        if tally.history.fetch_update(Ordering::SeqCst, Ordering::SeqCst, one_less).is_err() {
+            tokio::time::sleep(COMMIT_INTERVAL).await;
+        }
     }
 }

@@ -3,7 +3,7 @@
 use askama::Template;
 use client::backup::{
     ChangeView, ChangesRequest, ChangesView, ClusterChangesView, DiffOptions, GroupView,
-    ItemFilter, ItemId, NameFilter, NamespaceDeletionView,
+    ItemFilter, ItemId, NameFilter, NamespaceDeletionView, item_title,
 };
 use client::datetime::{BEFORE_DELETION, TimeArgumentUsage};
 use client::{Error, Result};
@@ -46,13 +46,17 @@ fn history_url(group: &GroupView, change: &ChangeView) -> String {
     format!("{}&new={}", history::url(cluster, &id), change.point)
 }
 
-/// Returns the URL that previews the restore of a deleted namespace with its contents.
-fn restore_url(deletion: &NamespaceDeletionView) -> String {
-    match &deletion.last_point {
-        Some(backup) => restore_form::url(backup, &deletion.restore_args),
+fn title(change: &ChangeView) -> String {
+    change.helm_summary.clone().unwrap_or_else(|| item_title(change.kind, &change.path))
+}
+
+/// Returns the URL that previews the restore of a deleted item.
+fn restore_url(cluster: &str, last_backup: Option<&String>, args: &[String]) -> String {
+    match last_backup {
+        Some(backup) => restore_form::url(backup, args),
         None => {
             let at = ["--at".to_owned(), BEFORE_DELETION.to_owned()];
-            restore_form::url(&deletion.cluster, &[&deletion.restore_args[..], &at].concat())
+            restore_form::url(cluster, &[args, &at].concat())
         }
     }
 }

@@ -8,6 +8,7 @@ use client::fleet::findings::FindingView;
 use client::fleet::status::cluster_health::ClusterHealth;
 use client::fleet::status::health_summary::{HealthProblem, ProblemCause};
 use client::fleet::status::{ClusterStatusView, StatusFailure, StatusOptions, StatusReportView};
+use client::name_list::first_names;
 use client::selector::Selector;
 use client::{Error, Observer, Result};
 
@@ -20,10 +21,13 @@ use crate::text;
 use crate::timeline::{self, Timeline, TimelineFacts};
 
 const TILES_PER_PAGE: usize = 240;
+/// With more tiles, each has only its name and status.
+const DETAILED_TILES_MAX: usize = 24;
 const PROBLEMS_SHOWN: usize = 3;
 const PROBLEMS_MAX: usize = 100;
 /// With more tiles, the page does not wait for their timelines. They appear when it updates.
 const AWAITED_TILES_MAX: usize = 12;
+const TIMELINE_LIFETIME: Duration = Duration::from_secs(60);
 const TIMELINE_WAIT: Duration = Duration::from_millis(300);
 /// The value of `group` that turns grouping off. It is not a valid label key.
 const NO_GROUP: &str = "-";
@@ -44,6 +48,7 @@ struct FleetPage<'a> {
     omitted_problems: usize,
     /// By cluster name. A timeline is absent while it is loading, or if it failed to load.
     timelines: BTreeMap<&'a str, Timeline>,
+    is_compact: bool,
     label_keys: BTreeSet<&'a str>,
     group_key: &'a str,
     groups: Vec<&'a [ClusterTile<'a>]>,
@@ -74,6 +79,17 @@ impl FleetPage<'_> {
             (0, 0) => "bad",
             (_, 0) => "good",
             _ => "warn",
+        }
+    }
+
+    /// Returns the summary, preceded by the clusters that have lost data.
+    fn headline(&self) -> String {
+        let (standing, summary) =
+            (&self.report.standing, text::capitalized(&self.report.standing.summary));
+        let clusters = standing.needs.iter().filter_map(|it| loss(it)?.cluster.clone());
+        match &Vec::from_iter(clusters.collect::<BTreeSet<_>>())[..] {
+            [] => summary,
+            names => format!("Data is missing in {}. {summary}", first_names(names)),
         }
     }
 
@@ -117,24 +133,29 @@ pub(crate) async fn show(request: &PageRequest) -> Result<Reply> {
     });
     let (tiles, pager) = request.paginate(&tiles, TILES_PER_PAGE);
     let groups = tiles.chunk_by(|a, b| a.group == b.group).collect();
+    let is_compact = tiles.len() > DETAILED_TILES_MAX;
     // Without a quorum, backups can be neither listed nor decrypted.
     let (deletions, timelines) = if outage.is_some() {
         (Deletions::default(), BTreeMap::new())
     } else {
         let deletions = Deletions::look_up(request, &report.status.findings).await;
-        let timelines = timelines(request, report, tiles, &deletions).await;
+        let timelines =
+            timelines(request, report, if is_compact { &[] } else { tiles }, &deletions).await;
         (deletions, timelines)
     };
-    let (first, rest) = split_problems(&report.standing.needs);
+    let [problems, mut more_problems] = problem_rows(request, &report.standing.needs, &deletions);
+    let omitted_problems = more_problems.len().saturating_sub(PROBLEMS_MAX);
+    more_problems.truncate(PROBLEMS_MAX);
     let page = FleetPage {
         request,
         report,
         outage,
         protected,
         unhealthy,
-        problems: problems::rows(request, first, &deletions),
-        omitted_problems: rest.len().saturating_sub(PROBLEMS_MAX),
-        more_problems: problems::rows(request, rest.into_iter().take(PROBLEMS_MAX), &deletions),
+        problems,
+        omitted_problems,
+        more_problems,
+        is_compact,
         timelines,
         label_keys,
         group_key,
@@ -144,26 +165,34 @@ pub(crate) async fn show(request: &PageRequest) -> Result<Reply> {
     Reply::page("Fleet", &page, Some(if deletions.is_loading() { IN_PROGRESS } else { LIVE }))
 }
 
-/// Separates the worst problems and the newest data losses from the other problems. Among the
-/// first, only critical problems precede a loss.
-fn split_problems(all: &[HealthProblem]) -> (Vec<&HealthProblem>, Vec<&HealthProblem>) {
-    let losses = all.iter().enumerate().filter_map(|(index, problem)| match &problem.cause {
-        ProblemCause::Finding(it) if it.is_data_loss() => Some((it.since_ms, index)),
+/// Returns the finding of a problem that is a data loss.
+fn loss(problem: &HealthProblem) -> Option<&FindingView> {
+    match &problem.cause {
+        ProblemCause::Finding(finding) if finding.is_data_loss() => Some(finding),
         _ => None,
-    });
-    let losses: BTreeSet<(u64, usize)> = losses.collect();
-    let newest: Vec<usize> = losses.iter().rev().take(PROBLEMS_SHOWN).map(|it| it.1).collect();
-    let (mut first, mut rest) = (Vec::new(), Vec::new());
-    for (index, problem) in all.iter().enumerate() {
-        let is_first = index < PROBLEMS_SHOWN || newest.contains(&index);
-        let list = if is_first { &mut first } else { &mut rest };
-        list.push(problem);
     }
-    first.sort_by_key(|problem| {
-        let is_loss = matches!(&problem.cause, ProblemCause::Finding(it) if it.is_data_loss());
-        (problem.severity != "critical", !is_loss)
-    });
-    (first, rest)
+}
+
+/// Returns the rows that are always visible, and the others. The newest data losses come first, unless
+/// the quorum that their restore needs is lost.
+fn problem_rows(
+    request: &PageRequest,
+    all: &[HealthProblem],
+    deletions: &Deletions,
+) -> [Vec<ProblemRow>; 2] {
+    let (mut losses, mut others): (Vec<_>, Vec<_>) = all.iter().partition(|it| loss(it).is_some());
+    losses.sort_by_key(|it| std::cmp::Reverse(loss(it).map(|it| it.since_ms)));
+    let is_outage = |it: &mut &HealthProblem| {
+        matches!(it.cause, ProblemCause::CoordinatorUnreachable) && it.severity == "critical"
+    };
+    let outages = others.extract_if(.., is_outage).collect();
+    let [mut first, mut losses, mut others] =
+        [outages, losses, others].map(|it| problems::rows(request, it, deletions));
+    first.extend(losses.drain(..losses.len().min(PROBLEMS_SHOWN)));
+    let room = PROBLEMS_SHOWN.saturating_sub(first.len()).max(1);
+    first.extend(others.drain(..others.len().min(room)));
+    losses.append(&mut others);
+    [first, losses]
 }
 
 /// Returns the timelines of the tiles that have been loaded, and loads the others in the background.
@@ -174,12 +203,11 @@ async fn timelines<'a>(
     deletions: &Deletions,
 ) -> BTreeMap<&'a str, Timeline> {
     let (is_awaited, now) = (tiles.len() <= AWAITED_TILES_MAX, report.now);
-    // On average, a large page reloads one history per second.
-    let lifetime = Duration::from_secs(tiles.len().max(60) as u64);
     let mut histories = Vec::new();
     for tile in tiles {
         let version = if is_awaited { tile.status.cluster.head_sequence } else { 0 };
-        let (cache, freshness) = (&request.state.tile_timelines, (version.to_string(), lifetime));
+        let (cache, freshness) =
+            (&request.state.tile_timelines, (version.to_string(), TIMELINE_LIFETIME));
         histories.push(timeline::load(request, cache, tile.status, freshness, now));
     }
     let deadline = Instant::now() + if is_awaited { TIMELINE_WAIT } else { Duration::ZERO };

@@ -17,6 +17,7 @@ const VERSIONS_PER_PAGE: usize = 25;
 struct HistoryPage<'a> {
     request: &'a PageRequest,
     id: &'a ItemId,
+    title: &'a str,
     /// Newest first.
     versions: &'a [ItemVersionView],
     shown: &'a [ItemVersionView],
@@ -41,10 +42,9 @@ pub(super) fn url(cluster: &str, id: &ItemId) -> String {
     Params::default().with("item", id).url(&format!("/clusters/{cluster}/history"))
 }
 
-impl HistoryPage<'_> {
-    fn view_url(&self, version: &ItemVersionView) -> String {
-        Params::default().with("item", self.id).url(&format!("/backups/{}", version.first_point))
-    }
+/// Returns the URL that shows an item in a backup.
+pub(super) fn item_url(backup: &str, id: &ItemId) -> String {
+    Params::default().with("item", id).url(&format!("/backups/{backup}"))
 }
 
 pub(crate) async fn show(request: &PageRequest) -> Result<Reply> {
@@ -60,6 +60,11 @@ pub(crate) async fn show(request: &PageRequest) -> Result<Reply> {
         request.activity.note(&gaps_note(history.gaps));
     }
     let versions = &history.items[0].states[..];
+    let title = &if id.name() == history.items[0].path {
+        history.items[0].title.clone()
+    } else {
+        id.name()
+    };
     // By default, compare a version with the one before it. The oldest has none.
     let index = versions.iter().position(|it| it.first_point == request.query.get("new"));
     let index = index.unwrap_or(0).min(versions.len().saturating_sub(2));
@@ -85,7 +90,15 @@ pub(crate) async fn show(request: &PageRequest) -> Result<Reply> {
         None => None,
     };
     let (shown, pager) = request.paginate(versions, VERSIONS_PER_PAGE);
-    let page =
-        HistoryPage { request, id, versions, shown, pager, backups: history.points, comparison };
+    let page = HistoryPage {
+        request,
+        id,
+        title,
+        versions,
+        shown,
+        pager,
+        backups: history.points,
+        comparison,
+    };
     Reply::page(&format!("History in {}", request.id), &page, None)
 }

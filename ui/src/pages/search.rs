@@ -1,8 +1,10 @@
-//! The search of item names in all clusters and kept backups.
+//! The search of item names or contents in all clusters and kept backups.
 
 use askama::Template;
 use client::Result;
-use client::backup::{ClusterSearchView, FindRequest, FindView, FoundItem};
+use client::backup::{
+    ClusterSearchView, ContentQuery, FindRequest, FindView, FoundItem, item_title,
+};
 
 use super::changes::{CLUSTERS_NAMED_MAX, item_filter, name_filter};
 use super::history;
@@ -22,6 +24,7 @@ const PERIODS_MAX: usize = 3;
 #[template(path = "search.html")]
 struct SearchPage<'a> {
     request: &'a PageRequest,
+    in_contents: bool,
     view: Option<&'a FindView>,
     is_complete: bool,
     activity: ActivitySnapshot,
@@ -35,7 +38,8 @@ struct SearchPage<'a> {
 
 pub(crate) async fn show(request: &PageRequest) -> Result<Reply> {
     request.keys()?;
-    let search = FindRequest {
+    let in_contents = request.query.get("in") == "contents";
+    let mut search = FindRequest {
         names: name_filter(request),
         items: item_filter(request),
         clusters: request.query.list("cluster"),
@@ -43,7 +47,12 @@ pub(crate) async fn show(request: &PageRequest) -> Result<Reply> {
         limit: Some(ITEMS_MAX),
         key_args: Vec::new(),
     };
-    let has_query = ["q", "kind", "namespace", "deleted"].iter().any(|it| request.query.has(it));
+    let text = in_contents.then(|| std::mem::take(&mut search.names.pattern));
+    let has_query = match &text {
+        Some(text) => !text.trim().is_empty(),
+        None => ["q", "kind", "namespace", "deleted"].iter().any(|it| request.query.has(it)),
+    };
+    let search = (search, text.map(|text| ContentQuery::public(text.trim())));
     let SearchSnapshot { view, is_complete, activity } = if has_query {
         request.state.searches.snapshot(request, search).await?
     } else {
@@ -60,6 +69,16 @@ pub(crate) async fn show(request: &PageRequest) -> Result<Reply> {
             || it.origin == Some("unproven")
     });
     caveats.sort_by_key(|it| (it.error.is_none(), it.unread.is_empty(), it.notes.is_empty()));
-    let page = SearchPage { request, view, is_complete, activity, items, backups, caveats, pager };
+    let page = SearchPage {
+        request,
+        in_contents,
+        view,
+        is_complete,
+        activity,
+        items,
+        backups,
+        caveats,
+        pager,
+    };
     Reply::page("Search", &page, (!is_complete).then_some(IN_PROGRESS))
 }

@@ -31,6 +31,9 @@ const CONFIG_UPLOADS_MAX: usize = 2;
 /// Number of uploads of all kinds at a time. The coordinators' `limits.uploads_per_cluster_max`
 /// assumes four per agent, and a rejected upload moves the agent to another coordinator.
 const UPLOADS_MAX: usize = 4;
+/// Number of further config bundles that are uploaded while others wait, each on its own connection.
+/// One connection carries at most 4 MiB per round trip. A busy coordinator refuses them.
+const EXTRA_UPLOADS_MAX: u32 = 4;
 
 /// The uploads of one backup.
 pub(super) struct BackupUpload<'a> {
@@ -44,6 +47,8 @@ pub(super) struct BackupUpload<'a> {
     lease_opened: Notify,
     config_slots: Semaphore,
     upload_slots: Semaphore,
+    /// Closed once an extra upload has failed.
+    extra_slots: Semaphore,
     /// Whether a config bundle was uploaded during encryption.
     is_split: AtomicBool,
     /// The config bundles that are stored in the bucket.
@@ -65,6 +70,7 @@ impl<'a> BackupUpload<'a> {
             lease_opened: Notify::new(),
             config_slots: Semaphore::new(CONFIG_UPLOADS_MAX),
             upload_slots: Semaphore::new(UPLOADS_MAX),
+            extra_slots: Semaphore::new(EXTRA_UPLOADS_MAX as usize),
             is_split: AtomicBool::new(false),
             in_bucket: Mutex::default(),
             progress: UploadProgress {
@@ -149,14 +155,33 @@ impl<'a> BackupUpload<'a> {
     async fn send_file(&self, file: UploadFile) -> Result<(), BackupError> {
         self.progress.bytes_total.fetch_add(file.encrypted.bytes, Ordering::Relaxed);
         let uploader = self.uploader().await?;
-        let _config_slot = match is_config(&file) {
-            true => Some(self.config_slots.acquire().await.map_err(|_| EncryptError::Lost)?),
-            false => None,
-        };
-        let _slot = self.upload_slots.acquire().await.map_err(|_| EncryptError::Lost)?;
         let at = AtomicU64::new(0);
         let moved = |bytes| self.progress.moved(at.swap(bytes, Ordering::Relaxed), bytes);
-        let holders = uploader.upload(&file, &moved).await?;
+        let mut is_begun = false;
+        let holders = loop {
+            let _config_slot = match is_config(&file) {
+                true => tokio::select! {
+                    biased;
+                    slot = self.config_slots.acquire() => slot.ok(),
+                    Ok(_slot) = self.extra_slots.acquire(), if self.limit == 0 => {
+                        match Box::pin(uploader.try_separately(&file, &moved)).await {
+                            Ok(holders) => break holders,
+                            Err(error) => tracing::debug!(%error, "an extra upload failed"),
+                        }
+                        self.extra_slots.close();
+                        is_begun = true;
+                        continue;
+                    }
+                },
+                false => {
+                    // Extra uploads must not cause the rejection of a necessary one.
+                    drop(self.extra_slots.acquire_many(EXTRA_UPLOADS_MAX).await);
+                    None
+                }
+            };
+            let _slot = self.upload_slots.acquire().await.map_err(|_| EncryptError::Lost)?;
+            break uploader.upload(&file, is_begun, &moved).await?;
+        };
         if holders.is_empty() && is_config(&file) {
             lock(&self.in_bucket).push(file);
         }
@@ -214,6 +239,7 @@ impl<'a> BackupUpload<'a> {
             lease: AgentUploadLease { id: response.lease_id, log_index: response.log_index },
             limiter: BandwidthLimiter::new(self.limit, self.engine.env.clock.clone()),
             waits: self.engine.uploads.clone(),
+            separate_channels: Mutex::default(),
         };
         // The lease survives two failed renewals.
         Ok((uploader, Duration::from_millis(response.ttl_ms / 3)))

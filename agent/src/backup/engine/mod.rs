@@ -279,6 +279,7 @@ impl Engine {
     pub fn access(&self) -> Option<AgentBackupAccess> {
         Some(AgentBackupAccess {
             client: self.client.clone(),
+            cluster: self.session.as_ref()?.cluster,
             cluster_name: self.config.cluster.clone(),
             epoch: self.session.as_ref()?.epoch,
             instance: self.state_dir.instance(),

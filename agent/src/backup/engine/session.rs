@@ -122,6 +122,17 @@ impl Engine {
             asked => asked?,
         };
         let session = self.check_session(&response)?;
+        let known =
+            self.ack_journal.newest_acknowledged(session.cluster).map(|it| it.sequence.get());
+        // An agent that stops during a commit has not recorded that backup.
+        let possible = known.map(|sequence| sequence + 1);
+        if self.status.epoch == 0 && possible < response.head.as_ref().map(|head| head.sequence) {
+            // The state is outdated, as after an etcd restore, and may lack requests that have run.
+            let path = self.config.state_dir.join(point::source::REQUEST_LEDGER_FILE);
+            if path.exists() {
+                point::files::replace(&path, b"")?;
+            }
+        }
         self.record_key_requests(response.key_orders, 0);
         self.client.update_members(response.coordinators).await;
         self.has_pending_rewraps = !response.key_bundles_owed.is_empty();

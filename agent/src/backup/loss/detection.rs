@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
+use bundle::Item;
 use point::source::loss::{Damage, GroupScope};
 
 use super::burst::GAP_MILLIS;
@@ -10,7 +11,7 @@ use super::incident::LossIncident;
 use super::ledger::{SourceLedger, series_of};
 use super::rotation;
 use super::threshold::{self, GroupId, LostItem, ONSET_MILLIS};
-use super::transition::SourceTransition;
+use super::transition::{IntactItems, SourceTransition};
 
 /// How long after its last overwrite a command's edits can still reach a backup.
 const TRAILING_MILLIS: u64 = 5000;
@@ -201,11 +202,9 @@ impl SourceLedger {
             return None;
         }
         self.discard_trimmed(step, &mut pending);
-        for item in step.items() {
-            let size = if rotation::is_log(&item.key.path) { 0 } else { item.size };
-            let since = self.history(step.name(item)).since;
-            for group in step.groups(item) {
-                members.entry(group).and_modify(|(intact, _)| intact.push((since, size)));
+        for (groups, items) in step.intact.get_or_init(|| self.intact_items(step)) {
+            for group in groups {
+                members.entry(*group).and_modify(|(intact, _)| intact.extend_from_slice(items));
             }
         }
         for lost in &pending {
@@ -231,6 +230,16 @@ impl SourceLedger {
         Some(MassLoss { groups, first, last, intact })
     }
 
+    fn intact_items(&self, step: &SourceTransition<'_>) -> Vec<IntactItems> {
+        let describe = |item: &&Item| {
+            let size = if rotation::is_log(&item.key.path) { 0 } else { item.size };
+            step.counts(item).then(|| (self.history(step.name(item)).since, size))
+        };
+        step.runs()
+            .map(|(groups, run)| (groups, run.iter().filter_map(describe).collect()))
+            .collect()
+    }
+
     /// Drops the deletions that only trim a series: each has a recent successor, and most of the
     /// series remains.
     fn discard_trimmed(&self, step: &SourceTransition<'_>, pending: &mut Vec<&LostItem>) {
@@ -238,6 +247,9 @@ impl SourceLedger {
         let mut all: HashMap<u64, (Vec<u64>, Vec<u64>)> = HashMap::new();
         for (series, since) in pending.iter().filter_map(|it| Some((it.series?, it.since))) {
             all.entry(series).or_default().0.push(since);
+        }
+        if all.is_empty() {
+            return;
         }
         for item in step.items() {
             let since = || self.history(step.name(item)).since;

@@ -241,7 +241,7 @@ impl LossIncident {
         let FindingContext { cluster, source, .. } = context;
         if self.id == 0 {
             let (source, to) = (quoted(source), format!("restored-{cluster}-{last_good}"));
-            return format!("--point {cluster}@{last_good} --source {source} --to {to}");
+            return format!("--backup {cluster}@{last_good} --source {source} --to {to}");
         }
         let kind = sources::kind_named(&self.scope.source_kind);
         let target = match kind.and_then(|kind| kind.loss.target_flag) {
@@ -343,7 +343,7 @@ pub(super) fn finding(context: &FindingContext<'_>, all: &[&LossIncident]) -> Op
             "if this was not intended, run `strongroom restore {arguments}`. If it was, run \
              `strongroom finding clear`"
         ),
-        _ => finding.remedy.replace("--point ID", &arguments),
+        _ => finding.remedy.replace("--backup ID", &arguments),
     };
     if first.id != 0 {
         let mut scope = first.scope.clone();

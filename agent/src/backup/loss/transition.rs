@@ -1,6 +1,7 @@
 //! One source's change from one backup to a later one, as the loss rules see it. An item is absent
 //! from the time its deletion begins, because a restore skips it. Performs no I/O.
 
+use std::cell::OnceCell;
 use std::collections::BTreeSet;
 
 use bundle::{Item, ItemKind, Manifest, Piece, ProofState};
@@ -53,7 +54,12 @@ pub(super) struct SourceTransition<'a> {
     pub(super) terminating: TerminatingPaths,
     /// The items of the later backup that are not being deleted, sorted.
     pub(super) live: Vec<&'a Item>,
+    /// Computed at most once, because it takes time in proportion to the whole source.
+    pub(super) intact: OnceCell<Vec<IntactItems>>,
 }
+
+/// Some groups, and the first backup and the size of items that are in all of them.
+pub(super) type IntactItems = (Vec<GroupId>, Vec<(u64, u64)>);
 
 impl<'a> std::ops::Deref for SourceTransition<'a> {
     type Target = BackupTransition<'a>;
@@ -81,7 +87,8 @@ impl<'a> SourceTransition<'a> {
             .iter()
             .filter(|it| (rules.is_terminating)(it) && (rules.comparison)(it).is_some());
         let terminating = ending.map(|item| item.key.path.clone()).collect();
-        let mut step = Self { backups, source, kind, rules, terminating, live: Vec::new() };
+        let (live, intact) = Default::default();
+        let mut step = Self { backups, source, kind, rules, terminating, live, intact };
         step.live = items.iter().filter(|item| step.is_live(item, &step.terminating)).collect();
         step
     }
@@ -184,6 +191,21 @@ impl<'a> SourceTransition<'a> {
         groups.chain([(GroupScope::Source, 0)]).collect()
     }
 
+    /// Splits the live items into runs that have the same groups.
+    pub(super) fn runs(&self) -> impl Iterator<Item = (Vec<GroupId>, &[&'a Item])> {
+        let parent = |item: &'a Item| {
+            let path = &item.key.path;
+            &path[..path.iter().rposition(|byte| *byte == b'/').unwrap_or(0)]
+        };
+        let siblings = self.live.chunk_by(move |a, b| parent(a) == parent(b));
+        let runs = siblings.flat_map(|all| {
+            let is_uniform =
+                all.len() > 1 && self.groups(all[0]) == self.groups(all[all.len() - 1]);
+            all.chunks(if is_uniform { all.len() } else { 1 })
+        });
+        runs.map(|run| (self.groups(run[0]), run))
+    }
+
     pub(super) fn place(&self, item: &Item) -> ItemPlace {
         (self.rules.place)(&item.key.path)
     }
@@ -194,7 +216,7 @@ impl<'a> SourceTransition<'a> {
             && self.place(item).namespace().is_some_and(|name| self.config.is_temporary(name))
     }
 
-    fn counts(&self, item: &Item) -> bool {
+    pub(super) fn counts(&self, item: &Item) -> bool {
         (self.rules.comparison)(item).is_some()
     }
 

@@ -51,7 +51,7 @@ const SMALL_FILES: [&str; 14] = [
 
 /// Files that grow with the cluster. Without them, the agent derives most of their content from its
 /// backups and findings.
-const GROWING_FILES: [&str; 6] = [
+const GROWING_FILES: [&str; 7] = [
     // Grows with the number of readers, and is within the limit for several hundred.
     "state/access.json",
     "state/losses.json",
@@ -59,6 +59,7 @@ const GROWING_FILES: [&str; 6] = [
     "state/emptied.json",
     "state/controllers.json",
     "state/restoring.json",
+    "state/requests.json",
     // The coordinators decide its size. It changes only with a policy, or together with `head.json`.
     "state/policy.json",
 ];
@@ -90,7 +91,7 @@ pub(super) fn set(data: &mut SecretData, path: &str, content: Option<ByteString>
 /// Applies the changes from `saved` to `current` to a Secret. Other files are left alone, because a
 /// pod that overlaps with this one may have written newer versions. A deleted Secret gets all files.
 pub(super) fn merge(data: &mut SecretData, saved: &SecretData, current: &SecretData) {
-    let is_deleted = data.is_empty();
+    let is_deleted = paths().all(|path| get(data, path).is_none());
     let has_changed = |path: &str| get(saved, path) != get(current, path);
     let is_renewed = CERTIFICATE_FILES.into_iter().any(has_changed);
     for path in paths() {

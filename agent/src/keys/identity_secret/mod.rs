@@ -17,7 +17,7 @@ use point::files::HomeError;
 use point::retry_log::RetryLog;
 use proto::env::Env;
 use proto_types::env::Random;
-use source_kubernetes::{AgentSecret, ApiFailure, SecretData, SecretLocation};
+use source_kubernetes::{AgentSecret, ApiFailure, SecretData, SecretLocation, TOKEN_ENTRY};
 use tokio::sync::Mutex;
 
 pub use files::{
@@ -93,6 +93,13 @@ impl IdentitySecret {
         files::write_all(&self.directory, &data)?;
         *self.saved.lock().await = files::read_all(&self.directory)?;
         Ok(())
+    }
+
+    /// Returns the enrollment token that an admin has put in the Secret, if any.
+    #[proto::boxed]
+    pub async fn delivered_token(&self) -> Result<Option<String>, HomeError> {
+        let data = self.identity.secret.read().await.map_err(|error| self.identity_error(error))?;
+        Ok(data.get(TOKEN_ENTRY).map(|token| String::from_utf8_lossy(&token.0).into_owned()))
     }
 
     /// Returns the content of a mirrored file, or `None` if it does not exist.

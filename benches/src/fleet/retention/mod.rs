@@ -3,7 +3,7 @@
 //! concurrently.
 
 mod history;
-mod year;
+pub(super) mod year;
 
 use std::path::Path;
 use std::time::{Duration, Instant};

@@ -6,13 +6,14 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use coordinator::policy_file::{DEFAULT, PolicyFile};
 use coordinator_core::{PointRow, RetentionCandidate, evaluate_rules};
 use proto_types::LogTime;
 use tokio::runtime::Runtime;
 
 use super::bundle_path;
+use crate::backups::bytes;
 use crate::data;
 use crate::fleet::agents::{self, BackupWriter};
 use crate::fleet::rates::DurableWriter;
@@ -51,38 +52,13 @@ pub(in crate::fleet) fn measure(
         (0..CHANGED).try_for_each(|_| write(random.usize(..FILES), round))?;
         runtime.block_on(agent.write())?;
     }
-    fleet.wait_healthy()?;
-    let state = synthetic_state::stop_and_read_state(fleet, directory)?.state;
-    let cluster = state.cluster_named(&agents::name(0)).context("cluster not found")?;
-    let points: Vec<&PointRow> = state.points(&cluster.id).collect();
-    let first = state.log_time().as_millis() - u64::from(POINTS) * HOUR_MS;
-    let times = (0..).map(|hour| LogTime::from_millis(first + hour * HOUR_MS));
-    let year = points.iter().zip(times).map(|(p, committed)| RetentionCandidate {
-        committed,
-        proofs: &p.proofs,
-        is_requested: false,
-    });
-    let policies = PolicyFile::parse("default", DEFAULT)?.policies;
-    let mut kept = BTreeSet::new();
-    let keep = policies.list.first().context("the default has a policy")?.keep;
-    evaluate_rules(&year.collect::<Vec<_>>(), keep, &policies.zone, &mut |at, _| {
-        _ = kept.insert(at)
-    });
-    let taken = |places: &mut dyn Iterator<Item = usize>| {
-        let needed: BTreeSet<_> = places.flat_map(|at| &points[at].needs).collect();
-        let blocks = |id| Ok(bundle_path(&fleet.data_dir(0), id).metadata()?.blocks());
-        let blocks = needed.iter().map(|id| blocks(id)).sum::<Result<u64>>()?;
-        anyhow::Ok((
-            f64::from(u32::try_from(blocks)?) / 2048.0,
-            f64::from(u32::try_from(needed.len())?),
-        ))
-    };
-    let (with, without) = (taken(&mut kept.iter().copied())?, taken(&mut (0..points.len()))?);
-    let counts = (f64::from(u32::try_from(kept.len())?), f64::from(POINTS));
+    let times: Vec<u64> = (0..POINTS).map(|hour| u64::from(hour) * HOUR_MS).collect();
+    let [with, without] = kept_files(fleet, directory, &agents::name(0), &times)?;
+    let mebibytes = |it: &KeptFiles| bytes(it.disk_bytes) / f64::from(1 << 20);
     for (name, unit, (ours, peer)) in [
-        ("year_points", "points", counts),
-        ("year_disk", "MiB", (with.0, without.0)),
-        ("year_files", "files", (with.1, without.1)),
+        ("year_points", "points", (bytes(with.backups), bytes(without.backups))),
+        ("year_disk", "MiB", (mebibytes(&with), mebibytes(&without))),
+        ("year_files", "files", (bytes(with.files), bytes(without.files))),
     ] {
         let note = "8,760 hourly backups (simulated time) of 500 files of 1 to 4 KiB, three of \
                     which change each time; disk blocks used on one coordinator under the default \
@@ -92,4 +68,51 @@ pub(in crate::fleet) fn measure(
         report.add(figure, &RunSamples { ours: vec![ours], peer: vec![peer] })?;
     }
     Ok(())
+}
+
+/// The backups of a cluster, and their files on one coordinator.
+pub(crate) struct KeptFiles {
+    backups: u64,
+    files: u64,
+    pub(crate) bytes: u64,
+    disk_bytes: u64,
+}
+
+/// Returns the files that a cluster keeps with the default policy and with none, if its backups had been made at
+/// these times, in milliseconds after the first. Stops the coordinators.
+pub(crate) fn kept_files(
+    fleet: &mut BenchFleet,
+    directory: &Path,
+    cluster: &str,
+    times: &[u64],
+) -> Result<[KeptFiles; 2]> {
+    fleet.wait_healthy()?;
+    let state = synthetic_state::stop_and_read_state(fleet, directory)?.state;
+    let cluster = state.cluster_named(cluster).context("cluster not found")?;
+    let points: Vec<&PointRow> = state.points(&cluster.id).collect();
+    ensure!(points.len() == times.len(), "found {} of {} backups", points.len(), times.len());
+    let first = state.log_time().as_millis() - times.last().unwrap_or(&0);
+    let history = points.iter().zip(times).map(|(point, time)| RetentionCandidate {
+        committed: LogTime::from_millis(first + time),
+        proofs: &point.proofs,
+        is_requested: false,
+    });
+    let policies = PolicyFile::parse("default", DEFAULT)?.policies;
+    let mut kept = BTreeSet::new();
+    let keep = policies.list.first().context("the default has a policy")?.keep;
+    evaluate_rules(&history.collect::<Vec<_>>(), keep, &policies.zone, &mut |at, _| {
+        _ = kept.insert(at)
+    });
+    let measure = |places: BTreeSet<usize>| {
+        let needed: BTreeSet<_> = places.iter().flat_map(|at| &points[*at].needs).collect();
+        let files = needed.iter().map(|id| bundle_path(&fleet.data_dir(0), id).metadata());
+        let files = files.collect::<Result<Vec<_>, _>>()?;
+        anyhow::Ok(KeptFiles {
+            backups: places.len() as u64,
+            files: files.len() as u64,
+            bytes: files.iter().map(MetadataExt::size).sum(),
+            disk_bytes: files.iter().map(|it| it.blocks() * 512).sum(),
+        })
+    };
+    Ok([measure(kept)?, measure((0..points.len()).collect())?])
 }

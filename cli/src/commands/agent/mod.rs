@@ -59,6 +59,7 @@ pub enum AgentCommand {
     #[command(after_help = "Examples:
   # Run the agent as the Helm chart does
   strongroom agent up --config /etc/strongroom/pod.json --dir /var/lib/strongroom/agent")]
+    #[command(hide = true)]
     Up(up::UpArgs),
     /// Print the RBAC manifests that an agent needs, for `kubectl apply`
     #[command(after_help = "Examples:
@@ -146,10 +147,10 @@ pub struct EnrollArgs {
     pub metrics_listen: Option<SocketAddr>,
     /// Reuse the cluster key (kek.key) and signing key (signing.key) in this directory, written by
     /// `agent init` or `key recover` [default: generate new keys]
-    #[arg(long, value_name = "DIR")]
+    #[arg(long = "keys-from", alias = "keys", value_name = "DIR")]
     pub keys: Option<PathBuf>,
     /// With a multi-cluster token, how long to wait for an admin to run `cluster approve`
-    #[arg(long, value_name = "TIME", default_value = "1d", value_parser = datetime::parse_duration_ms)]
+    #[arg(long = "timeout", alias = "wait", value_name = "TIME", default_value = "1d", value_parser = datetime::parse_duration_ms)]
     pub wait: u64,
 }
 

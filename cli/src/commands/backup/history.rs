@@ -1,4 +1,4 @@
-//! `strongroom backup history`: lists the backed-up versions of a file or Kubernetes object, with
+//! `strongroom history`: lists the backed-up versions of a file or Kubernetes object, with
 //! the backups that contain each, the changed lines and a restore command.
 
 use std::path::PathBuf;
@@ -18,15 +18,15 @@ use crate::context::Context;
 use crate::output::{TextTable, count, is_wide};
 use crate::views::diff::indented_diff;
 
-/// Arguments of `backup history`.
+/// Arguments of `history`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   # List every version of a Secret, with the commands that restore them
-  strongroom backup history secret/db -n shop --cluster harbour --kek kek.key -o wide
+  strongroom history secret/db -n shop --cluster harbour --kek kek.key -o wide
   # List the changes to the ConfigMaps of one application
-  strongroom backup history cm -l app=web --cluster harbour --kek kek.key
+  strongroom history cm -l app=web --cluster harbour --kek kek.key
   # Show the history of one file in two exported backups
-  strongroom backup history policies/admin.hcl --from monday.srx --from friday.srx --kek kek.key")]
+  strongroom history policies/admin.hcl --from monday.srx --from friday.srx --kek kek.key")]
 pub struct HistoryArgs {
     /// A Kubernetes object (secret/db, `secret db` or core/Secret/shop/db), a kind, or the path of a file
     /// or directory
@@ -53,7 +53,7 @@ pub struct HistoryArgs {
     seal: SealArgs,
 }
 
-pub(super) async fn run(arguments: &HistoryArgs, context: &Context) -> Result<()> {
+pub(crate) async fn run(arguments: &HistoryArgs, context: &Context) -> Result<()> {
     let context = &arguments.seal.apply_to(context, true)?;
     let labels = arguments.labels.parse()?;
     let url = arguments.from.iter().find_map(|from| bucket_url(from));

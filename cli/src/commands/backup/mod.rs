@@ -38,7 +38,8 @@ pub enum BackupCommand {
     Show(inspect::ShowArgs),
     /// Compare two backups from the same cluster or from different clusters
     Diff(diff::DiffArgs),
-    /// Show every version of an object or file; -o wide adds the restore commands
+    /// The earlier name of `strongroom history`
+    #[command(hide = true)]
     History(history::HistoryArgs),
     /// Check that backups are intact
     ///
@@ -87,12 +88,10 @@ pub struct ListArgs {
   # Export the backup from a point in time
   strongroom backup export harbour --at 2026-03-01 --out march.srx
   # Export the newest backup of every cluster from a stopped coordinator's disk
-  strongroom backup export --offline /var/lib/strongroom --out exports")]
+  strongroom backup export --data-dir /var/lib/strongroom --out exports")]
 pub struct ExportArgs {
     /// The backup ID; the same as the positional argument
-    #[arg(
-        long,
-        visible_alias = "backup",
+    #[arg(long = "backup", alias = "point",
         value_name = "CLUSTER@NUMBER",
         value_parser = point_name,
         required_unless_present_any = ["offline", "cluster", "cluster_name"],
@@ -102,11 +101,11 @@ pub struct ExportArgs {
     /// The same as the CLUSTER argument
     #[arg(long = "cluster", value_name = "NAME", conflicts_with = "cluster")]
     cluster_name: Option<String>,
-    /// The file to create. With --offline, this can be a directory, which gets one file per backup
+    /// The file to create. With --data-dir, this can be a directory, which gets one file per backup
     #[arg(long, value_name = "PATH")]
     pub out: PathBuf,
     /// Read the data directory of a stopped coordinator, without modifying it
-    #[arg(long, value_name = "DATA_DIR", conflicts_with = "from")]
+    #[arg(long = "data-dir", alias = "offline", value_name = "DIR", conflicts_with = "from")]
     pub offline: Option<PathBuf>,
     #[command(flatten)]
     bucket: BucketArgs,
@@ -192,7 +191,7 @@ async fn export(mut arguments: ExportArgs, context: &Context) -> Result<()> {
     context.screen.show(&view, |view| {
         format!(
             "exported {} to {} ({}, {}, read back and verified)\n\
-             to restore it without a coordinator, run `strongroom restore --from FILE`\n",
+             to restore it without a coordinator, run `strongroom restore --from FILE --to DIR`\n",
             view.point,
             escape::path(&view.file),
             ByteCount::new(view.bytes),

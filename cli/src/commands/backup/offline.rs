@@ -1,4 +1,4 @@
-//! `strongroom backup export --offline`: exports backups from the data directory of a stopped
+//! `strongroom backup export --data-dir`: exports backups from the data directory of a stopped
 //! coordinator, and reports the bundles that are missing from it.
 
 use std::path::Path;
@@ -17,14 +17,14 @@ use crate::output::count;
 /// Selects backups when no backup ID is given.
 #[derive(Debug, Args)]
 pub struct ChoiceArgs {
-    /// A backup ID, or a cluster name for its newest backup. With --offline, backups for which
-    /// that coordinator lacks some data are skipped [default with --offline: every cluster]
+    /// A backup ID, or a cluster name for its newest backup. With --data-dir, backups for which
+    /// that coordinator lacks some data are skipped [default with --data-dir: every cluster]
     #[arg(value_name = "CLUSTER[@NUMBER]")]
     pub cluster: Option<String>,
     /// Export the newest backup committed at or before this time; a date alone means the end of that day
     #[arg(long, value_name = "TIME", conflicts_with_all = ["point", "all"])]
     pub at: Option<String>,
-    /// With --offline, export every backup that is fully stored in DATA_DIR
+    /// With --data-dir, export every backup that is fully stored there
     #[arg(long, requires = "offline", conflicts_with_all = ["point", "from"])]
     pub all: bool,
 }
@@ -127,7 +127,7 @@ fn describe(view: &OfflineView) -> String {
     }
     text.push_str(
         "freshness: unverified. Another coordinator may have newer backups\n\
-             to restore without a coordinator, run `strongroom restore --from FILE`\n",
+             to restore without a coordinator, run `strongroom restore --from FILE --to DIR`\n",
     );
     text
 }

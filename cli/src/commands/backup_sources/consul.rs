@@ -30,7 +30,7 @@ pub enum ConsulCommand {
 
   # List the keys under a prefix
   strongroom consul list consul.snap app/db")]
-    #[command(visible_alias = "ls")]
+    #[command(alias = "ls")]
     List(ListArgs),
     /// Print the raw value of a KV key
     #[command(after_help = "Examples:

@@ -39,7 +39,7 @@ use crate::terminal::share_entry::ShareArgs;
   strongroom cluster enroll --file clusters.yaml --out tokens")]
 pub struct EnrollArgs {
     /// Name of the cluster: lowercase letters, digits and hyphens
-    #[arg(required_unless_present = "file")]
+    #[arg(value_name = "CLUSTER", required_unless_present = "file")]
     pub name: Option<String>,
     /// Create tokens for all unregistered clusters in this YAML file, which has a `clusters:` list
     /// with `name:` and `labels:`
@@ -58,11 +58,14 @@ pub struct EnrollArgs {
     #[arg(long)]
     pub again: bool,
     /// Lifetime of the token, such as 90s, 2h or 7d
-    #[arg(long, visible_alias = "ttl", value_name = "TIME", default_value = "2h", value_parser = datetime::parse_duration_ms)]
+    #[arg(long, alias = "ttl", value_name = "TIME", default_value = "2h", value_parser = datetime::parse_duration_ms)]
     pub expires: u64,
     /// The fleet's public recovery key. Enrollment fails if the coordinators report a different
-    /// public key. With --again, the private key can be passed instead of the shares [default:
-    /// recovery.pub in --operator-dir]
+    /// public key [default: recovery.pub in --user-dir]
+    #[arg(long, value_name = "FILE", conflicts_with = "recovery_key")]
+    pub recovery_pub: Option<PathBuf>,
+    /// Recovery key, if you saved it as a single file. With --again, it takes the place of the shares
+    // Scripts for earlier releases also pass recovery.pub here.
     #[arg(long, value_name = "FILE")]
     pub recovery_key: Option<PathBuf>,
     /// Print only the token, regardless of --output
@@ -127,6 +130,7 @@ impl OldKeysArgs {
 #[derive(Debug, Args)]
 pub struct RevokeArgs {
     /// Name of the cluster
+    #[arg(value_name = "CLUSTER")]
     pub name: String,
 }
 
@@ -152,7 +156,7 @@ pub struct DecideArgs {
 }
 
 pub(super) async fn enroll(arguments: EnrollArgs, context: &Context) -> Result<()> {
-    let recovery_key = arguments.recovery_key.as_deref();
+    let recovery_key = arguments.recovery_key.as_deref().or(arguments.recovery_pub.as_deref());
     // The file may be the public key, and a pipe could not be read again.
     let private = recovery_key.filter(|path| arguments.again && path.is_file());
     let private = private.and_then(|path| LoadedRecoveryKey::from_file(path).ok());
@@ -191,6 +195,9 @@ pub(super) async fn enroll(arguments: EnrollArgs, context: &Context) -> Result<(
         ),
         _ => error,
     })?;
+    if let Some(keys) = &keys {
+        agent_reinstall::write_agent_token(&keys.release, &target, &view.token).await?;
+    }
     if !wanted.again {
         access::note_sync(&wanted.labels.clone().into_iter().collect(), context).await;
     }
@@ -238,12 +245,9 @@ async fn restore_keys(
 
 /// Explains how to install an agent as it was installed before.
 fn reinstall_instructions(token: &TokenView, keys: &AgentKeysView, target: &AgentTarget) -> String {
-    let step = match keys.release.installer {
-        AgentInstaller::Helm { .. } => "To install the agent, run",
-        AgentInstaller::Manifests { .. } => "Apply the agent's manifests as before, and run",
-    };
+    let needs_manifests = matches!(keys.release.installer, AgentInstaller::Manifests { .. });
     let command = agent_reinstall::install_command(&keys.release, &target.connection, &token.token);
-    format!("{step}:\n\n  {command}\n\n")
+    crate::views::restore::agent_next_step(needs_manifests, &command) + "\n\n"
 }
 
 fn lost_keys_hint(token: &TokenView) -> String {

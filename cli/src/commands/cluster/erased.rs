@@ -17,6 +17,7 @@ use crate::output::{TextTable, count};
   strongroom cluster erased harbour")]
 pub struct ErasedArgs {
     /// Show only deleted clusters with this name
+    #[arg(value_name = "CLUSTER")]
     pub name: Option<String>,
     /// Read from any one coordinator, without a quorum; the result may be out of date
     #[arg(long)]

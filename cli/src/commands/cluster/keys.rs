@@ -86,6 +86,7 @@ impl FingerprintArgs {
 #[derive(Debug, Args)]
 pub struct RotateArgs {
     /// Name of the cluster
+    #[arg(value_name = "CLUSTER")]
     pub name: String,
 }
 
@@ -99,6 +100,7 @@ pub struct RotateArgs {
   strongroom cluster approve-lineage harbour --fingerprint FINGERPRINT")]
 pub struct ApproveArgs {
     /// Name of the cluster
+    #[arg(value_name = "CLUSTER")]
     pub name: String,
     #[command(flatten)]
     key: FingerprintArgs,
@@ -116,6 +118,7 @@ pub struct ApproveArgs {
   strongroom cluster pin harbour --fingerprint FINGERPRINT")]
 pub struct PinArgs {
     /// Name of the cluster
+    #[arg(value_name = "CLUSTER")]
     pub name: String,
     #[command(flatten)]
     key: FingerprintArgs,

@@ -20,6 +20,7 @@ use crate::views::policy::{RetentionChangeText, VerdictsText, labels_text};
   strongroom cluster label harbour region-")]
 pub struct LabelArgs {
     /// The cluster's name
+    #[arg(value_name = "CLUSTER")]
     pub name: String,
     /// KEY=VALUE sets a label, KEY- removes it; separate several with spaces or commas. Other labels are kept
     #[arg(value_name = "KEY=VALUE|KEY-", required = true)]

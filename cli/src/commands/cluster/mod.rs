@@ -26,13 +26,13 @@ use crate::views::cluster_rows;
 pub enum ClusterCommand {
     /// List clusters
     List(ListArgs),
-    /// Show a cluster's agent, backups, sources, policies, drills, protected backups and problems
+    /// Show a cluster's agent, backups, sources, policies, drills, holds and problems
     #[command(alias = "describe")]
     Show(show::ShowArgs),
     /// Create a one-time token that enrolls a cluster's agent (requires the admin role)
     ///
     /// The cluster is registered when its agent uses the token.
-    Enroll(enroll::EnrollArgs),
+    Enroll(Box<enroll::EnrollArgs>),
     /// Set or remove a cluster's labels (requires the admin role)
     ///
     /// Labels decide which retention policies apply. If the new labels would reduce retention,
@@ -104,6 +104,7 @@ pub enum ClusterCommand {
   strongroom cluster register harbour --signing-key signing.key --label env=prod")]
 pub struct RegisterArgs {
     /// The cluster's name: lowercase letters, digits and hyphens
+    #[arg(value_name = "CLUSTER")]
     pub name: String,
     /// The public signing key that `agent init` printed (64 hexadecimal digits), or a file that
     /// contains it. You can also pass the private signing.key file: only its public key is sent
@@ -159,7 +160,7 @@ fn labels(given: Vec<(String, String)>) -> Result<BTreeMap<String, String>> {
 pub(crate) async fn run(verb: ClusterCommand, context: &Context) -> Result<()> {
     match verb {
         ClusterCommand::Register(arguments) => register(arguments, context).await,
-        ClusterCommand::Enroll(arguments) => enroll::enroll(arguments, context).await,
+        ClusterCommand::Enroll(arguments) => enroll::enroll(*arguments, context).await,
         ClusterCommand::Revoke(arguments) => enroll::revoke(arguments, context).await,
         ClusterCommand::Token(verb) => token::run(verb, context).await,
         ClusterCommand::Pending(arguments) => enroll::pending(&arguments, context).await,

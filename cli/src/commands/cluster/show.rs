@@ -27,6 +27,7 @@ use crate::views::{
   strongroom cluster show harbour -o wide")]
 pub struct ShowArgs {
     /// The cluster's name
+    #[arg(value_name = "CLUSTER")]
     name: String,
     /// Read from any one coordinator, without a quorum; the result may be out of date
     #[arg(long)]

@@ -24,7 +24,7 @@ pub enum ClusterTokenCommand {
   strongroom cluster token create --count 50 --label env=edge
 
   # Enroll up to 200 clusters without approval, and print only the token
-  strongroom cluster token create --count 200 --ttl 30d --auto-approve --quiet")]
+  strongroom cluster token create --count 200 --expires 30d --auto-approve --quiet")]
     Create(CreateArgs),
     /// List the tokens that can still enroll a cluster
     #[command(after_help = "Examples:
@@ -51,15 +51,15 @@ pub struct CreateArgs {
     #[arg(long = "label", value_name = "KEY=VALUE")]
     pub labels: Vec<String>,
     /// Lifetime of the token, such as 90s, 2h or 7d; at most 92d
-    #[arg(long, visible_alias = "ttl", value_name = "TIME", default_value = "7d", value_parser = datetime::parse_duration_ms)]
+    #[arg(long, alias = "ttl", value_name = "TIME", default_value = "7d", value_parser = datetime::parse_duration_ms)]
     pub expires: u64,
     /// Enroll clusters without an admin's approval. A name that is already in use or reserved is
     /// refused
     #[arg(long)]
     pub auto_approve: bool,
     /// The fleet's public recovery key. Enrollment fails if the coordinators report a different
-    /// public key [default: recovery.pub in --operator-dir]
-    #[arg(long, value_name = "FILE")]
+    /// public key [default: recovery.pub in --user-dir]
+    #[arg(long = "recovery-pub", alias = "recovery-key", value_name = "FILE")]
     pub recovery_key: Option<PathBuf>,
     /// Print only the token, regardless of --output
     #[arg(short, long)]

@@ -1,5 +1,5 @@
 //! The flags that select files and objects within a backup, and the detail of diffs, for
-//! `backup show`, `backup history`, `backup diff`, `changes` and `find`.
+//! `backup show`, `history`, `backup diff`, `changes` and `find`.
 
 use clap::Args;
 use client::Result;

@@ -36,7 +36,7 @@ pub struct DrillArgs {
     #[command(flatten)]
     task: TaskArgs,
     /// Backup ID, or its number if you name the cluster [default: the newest backup]
-    #[arg(long, visible_alias = "backup", value_name = "ID", conflicts_with_all = ["selector", "all"])]
+    #[arg(long = "backup", alias = "point", value_name = "ID", conflicts_with_all = ["selector", "all"])]
     point: Option<String>,
     /// Restore the Kubernetes objects from this machine, instead of asking the agent
     #[arg(long, help_heading = SCRATCH, conflicts_with_all = ["selector", "all", "expire_after", "no_wait"])]
@@ -66,7 +66,7 @@ pub struct DrillArgs {
 }
 
 impl DrillArgs {
-    /// Returns the backup that `--point` names.
+    /// Returns the backup that `--backup` names.
     fn named_backup(&self) -> Result<Option<BackupRef>> {
         let Some(point) = &self.point else { return Ok(None) };
         let id = match self.task.names() {
@@ -74,18 +74,18 @@ impl DrillArgs {
             [cluster] => format!("{cluster}@{point}"),
             _ => {
                 return Err(Error::usage(
-                    "--point needs a backup ID, or a number and one --cluster",
+                    "--backup needs a backup ID, or a number and one --cluster",
                 )
-                .with_remedy("pass an ID such as --point harbour@12"));
+                .with_remedy("pass an ID such as --backup harbour@12"));
             }
         };
         let backup =
-            BackupRef::parse(&id).map_err(|error| Error::usage(format!("--point: {error}")))?;
+            BackupRef::parse(&id).map_err(|error| Error::usage(format!("--backup: {error}")))?;
         if backup.sequence.is_some_and(|sequence| sequence.get() == 0) {
-            return Err(Error::usage("--point: backup numbers start at 1"));
+            return Err(Error::usage("--backup: backup numbers start at 1"));
         }
         if self.task.names().iter().any(|cluster| *cluster != backup.cluster) {
-            return Err(Error::usage("--point and --cluster name different clusters"));
+            return Err(Error::usage("--backup and --cluster name different clusters"));
         }
         Ok(Some(backup))
     }
@@ -117,7 +117,7 @@ pub(crate) async fn run(mut arguments: DrillArgs, context: &Context) -> Result<(
         arguments.task.cluster = vec![backup.cluster.clone()];
     }
     let mut request = arguments.task.request(TaskKind::Drill)?.ok_or_else(|| {
-        Error::usage("no cluster is selected").with_remedy("pass --cluster, -l, --all or --point")
+        Error::usage("no cluster is selected").with_remedy("pass --cluster, -l, --all or --backup")
     })?;
     request.sequence = backup.and_then(|backup| backup.sequence);
     arguments.task.run(&request, context).await
@@ -129,7 +129,7 @@ async fn restore(arguments: DrillArgs, backup: Option<BackupRef>, context: &Cont
         (None, [cluster]) => BackupRef::parse(cluster).map_err(Error::usage)?,
         (None, _) => {
             return Err(Error::usage("--to-kubernetes restores the backup of exactly one cluster")
-                .with_remedy("pass --cluster once, or --point"));
+                .with_remedy("pass --cluster once, or --backup"));
         }
     };
     if arguments.kubeconfig.is_none() {

@@ -63,6 +63,7 @@ pub struct ListArgs {
 #[derive(Debug, Args)]
 pub struct ShowArgs {
     /// ID of the change, from `strongroom pending list`
+    #[arg(value_name = "ID")]
     pub act: u64,
     #[command(flatten)]
     detail: RetentionDetailArgs,
@@ -72,6 +73,7 @@ pub struct ShowArgs {
 #[derive(Debug, Args)]
 pub struct DecideArgs {
     /// ID of the change, from `strongroom pending list`
+    #[arg(value_name = "ID")]
     pub act: u64,
 }
 

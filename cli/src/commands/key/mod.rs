@@ -35,10 +35,10 @@ pub enum KeyCommand {
   strongroom key init --out recovery
 
   # Encrypt each of three shares to the age or SSH public key of its holder
-  strongroom key init --out recovery --shares 3 --threshold 2 --recipient alice.pub --recipient bob.pub --recipient carol.pub
+  strongroom key init --out recovery --share-count 3 --threshold 2 --recipient alice.pub --recipient bob.pub --recipient carol.pub
 
   # Print three shares, any two of which reconstruct the key
-  strongroom key init --shares 3 --threshold 2")]
+  strongroom key init --share-count 3 --threshold 2")]
     Init(InitArgs),
     /// Show the status of the recovery key and its shares
     ///

@@ -83,7 +83,7 @@ pub struct RetentionDetailArgs {
     #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub cluster: Option<String>,
     /// With --cluster, list each backup and why it is kept or pruned
-    #[arg(long, visible_alias = "backups", requires = "cluster")]
+    #[arg(long = "backups", alias = "points", requires = "cluster")]
     pub points: bool,
 }
 

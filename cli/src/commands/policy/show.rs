@@ -26,7 +26,12 @@ pub struct ShowArgs {
     #[command(flatten)]
     clusters: ClusterArgs,
     /// List each backup of the cluster, and why it is kept or pruned
-    #[arg(long, visible_alias = "backups", requires = "one_cluster", conflicts_with = "selector")]
+    #[arg(
+        long = "backups",
+        alias = "points",
+        requires = "one_cluster",
+        conflicts_with = "selector"
+    )]
     points: bool,
     /// Read from any one coordinator, without a quorum; the result may be out of date
     #[arg(long)]

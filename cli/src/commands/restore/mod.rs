@@ -62,12 +62,10 @@ const GENERAL: &str = "Items and conflicts";
   # Restore a lost cluster from the bucket, without coordinators
   strongroom restore harbour --from s3://backups/fleet --to-kubernetes --into-cluster new --shares")]
 pub struct RestoreArgs {
-    /// The backup to restore from: a cluster name (harbour) or a backup ID (harbour@12).
-    /// Kubernetes objects (secret/db) can follow. Objects are restored into
-    /// the current kubeconfig context, unless you pass --to
+    /// A cluster (harbour) or a backup ID (harbour@12), and optionally Kubernetes objects (secret/db)
     #[arg(value_name = "CLUSTER|BACKUP|KIND/NAME")]
     operands: Vec<String>,
-    /// Cluster to restore from. Its newest backup is used, unless you pass --at or --point
+    /// Cluster to restore from. Its newest backup is used, unless you pass --at or --backup
     #[arg(long, value_name = "NAME", help_heading = BACKUP)]
     pub cluster: Option<String>,
     /// Use the newest backup at or before this time: 14:05, "2h ago", "2026-11-21 14:05".
@@ -75,7 +73,7 @@ pub struct RestoreArgs {
     #[arg(long, value_name = "TIME", conflicts_with = "point", help_heading = BACKUP)]
     pub at: Option<String>,
     /// Backup ID, or its number if you name the cluster
-    #[arg(long, visible_alias = "backup", value_name = "ID", help_heading = BACKUP)]
+    #[arg(long = "backup", alias = "point", value_name = "ID", help_heading = BACKUP)]
     pub point: Option<String>,
     /// Restore only the items of this loss, from its last good backup. `finding list` shows the ID
     #[arg(long, value_name = "ID", conflicts_with_all = ["at", "prune"], help_heading = BACKUP)]
@@ -367,16 +365,16 @@ impl RestoreObserver for RestorePrinter<'_> {
     }
 
     fn how_to_select(&self, id: &str) -> String {
-        // `--point` conflicts with a positional backup ID and with `--at`.
+        // `--backup` conflicts with a positional backup ID and with `--at`.
         match self.backup_operand().filter(|it| it.contains('@')) {
             Some(given) => format!("pass {id} instead of {given}"),
-            None if self.arguments.at.is_some() => format!("pass --point {id} instead of --at"),
-            None => format!("pass --point {id}"),
+            None if self.arguments.at.is_some() => format!("pass --backup {id} instead of --at"),
+            None => format!("pass --backup {id}"),
         }
     }
 
     fn restore_command(&self, id: &str) -> String {
-        self.command_with(&format!("--point {id}"))
+        self.command_with(&format!("--backup {id}"))
     }
 
     fn before_deletion_command(&self, id: &str) -> String {
@@ -409,7 +407,7 @@ mod tests {
     /// The flags that the restore form of the UI does not set, grouped by the reason.
     const NOT_IN_THE_UI: [&str; 5] = [
         // The UI passes a backup ID and its own kubeconfig, and always previews.
-        "cluster at point kubeconfig dry-run diff yes",
+        "cluster at backup kubeconfig dry-run diff yes",
         // It reads backups only from the coordinators.
         "from bucket-at fingerprint partial",
         // The browser must not name a key or a program,

@@ -41,7 +41,7 @@ pub(super) fn apply(arguments: &mut RestoreArgs) -> Result<Vec<ObjectReference>>
                 return Err(Error::usage(format!("{operand:?} is not in the form KIND/NAME"))
                     .with_remedy(
                         "pass the cluster or backup ID first, then objects such as secret/db. To restore every \
-                         object of a kind, use --kind",
+                         object of a kind, use --kind. Select files with --include",
                     ));
             }
         }
@@ -86,7 +86,7 @@ pub(super) fn apply(arguments: &mut RestoreArgs) -> Result<Vec<ObjectReference>>
     Ok(objects)
 }
 
-/// Sets `--cluster` or `--point` from the first positional argument.
+/// Sets `--cluster` or `--backup` from the first positional argument.
 fn select_backup(arguments: &mut RestoreArgs, operand: &str) -> Result<()> {
     let is_backup_id = operand.contains('@');
     let conflicts = [

@@ -66,7 +66,7 @@ pub(super) async fn selection(
     }
     let name: PointName = point
         .parse()
-        .map_err(|error: proto_types::PointNameError| Error::usage(format!("--point: {error}")))?;
+        .map_err(|error: proto_types::PointNameError| Error::usage(format!("--backup: {error}")))?;
     match &arguments.cluster {
         Some(cluster) if *cluster != name.cluster => Err(Error::usage(format!(
             "backup {point} does not belong to cluster {cluster}: omit --cluster, or pass a \

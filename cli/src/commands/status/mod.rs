@@ -8,7 +8,7 @@ use client::fleet::status::{StatusFailure, StatusOptions, StatusReportView};
 use client::selector::Selector;
 use proto::v1;
 
-use crate::commands::flags::selector::SelectorArgs;
+use crate::commands::flags::selector::ClusterArgs;
 use crate::context::Context;
 use crate::views::{StatusText, describe_health, show_with_warnings};
 
@@ -17,13 +17,15 @@ use crate::views::{StatusText, describe_health, show_with_warnings};
 #[command(after_help = "Examples:
   # Check that every cluster is protected
   strongroom status
+  # Check one cluster
+  strongroom status harbour
   # Watch the production clusters
   strongroom status -l env=prod --watch
   # Include the Raft term, replication lag and state format versions (feature levels)
   strongroom status -o wide")]
 pub struct StatusArgs {
     #[command(flatten)]
-    selector: SelectorArgs,
+    clusters: ClusterArgs,
     /// Keep running and show every change, until you press Ctrl-C
     #[arg(long, short, conflicts_with = "wait")]
     pub watch: bool,
@@ -39,15 +41,17 @@ pub struct StatusArgs {
 }
 
 pub(crate) async fn run(arguments: StatusArgs, context: &Context) -> Result<()> {
-    let selector = arguments.selector.parse()?;
+    let selector = arguments.clusters.selector.parse()?;
     if arguments.watch {
         return watch::run(&arguments, &selector, context).await;
     }
     let client = context.connect()?;
     match client.fleet_status(arguments.options(context)).await {
-        Ok(status) => show(&report(status, &selector, context)?, arguments.all, context),
+        Ok(status) => show(&arguments.report(status, &selector, context)?, arguments.all, context),
         Err(StatusFailure { error, partial }) => {
-            if let Some(Ok(view)) = partial.map(|status| report(*status, &selector, context)) {
+            if let Some(Ok(view)) =
+                partial.map(|status| arguments.report(*status, &selector, context))
+            {
                 show(&view, arguments.all, context)?;
             }
             Err(error)
@@ -70,12 +74,26 @@ impl StatusArgs {
         let partial = !context.screen.is_json();
         StatusOptions { stale: self.stale, wait: self.wait, quiet: self.watch, partial }
     }
-}
 
-fn report(
-    status: v1::GetStatusResponse,
-    selector: &Selector,
-    context: &Context,
-) -> Result<StatusReportView> {
-    StatusReportView::new(status, selector, context.log_now(), context.now.time_zone())
+    fn report(
+        &self,
+        mut status: v1::GetStatusResponse,
+        selector: &Selector,
+        context: &Context,
+    ) -> Result<StatusReportView> {
+        if let Some(name) = self.clusters.name() {
+            client::fleet::status::retain_cluster(&mut status, name, context.log_now())?;
+        }
+        let mut view =
+            StatusReportView::new(status, selector, context.log_now(), context.now.time_zone())?;
+        if let Some(name) = self.clusters.name() {
+            let summary = &mut view.standing.summary;
+            *summary = summary.replace("the only cluster", &format!("cluster {name}"));
+            *summary = summary.replace(
+                "all clusters are revoked, so none is",
+                &format!("cluster {name} is revoked, so it is not"),
+            );
+        }
+        Ok(view)
+    }
 }

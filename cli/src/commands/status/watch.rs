@@ -9,7 +9,7 @@ use client::{Error, Result, datetime};
 use point::text::escape::plain;
 use serde_json::{Value, json};
 
-use super::{StatusArgs, report, show};
+use super::{StatusArgs, show};
 use crate::context::Context;
 use crate::process::signals;
 use crate::views::StatusText;
@@ -41,11 +41,12 @@ async fn poll(arguments: &StatusArgs, selector: &Selector, context: &Context) ->
     let mut printed = Value::Null;
     loop {
         let (view, error) = match client.fleet_status(arguments.options(context)).await {
-            Ok(status) => (Some(report(status, selector, context)?), None),
+            Ok(status) => (Some(arguments.report(status, selector, context)?), None),
             Err(StatusFailure { error, .. }) if !error.code().is_retryable() => return Err(error),
-            Err(StatusFailure { error, partial }) => {
-                (partial.and_then(|status| report(*status, selector, context).ok()), Some(error))
-            }
+            Err(StatusFailure { error, partial }) => (
+                partial.and_then(|status| arguments.report(*status, selector, context).ok()),
+                Some(error),
+            ),
         };
         let facts = match (&view, &error) {
             (Some(view), None) => json!([view.standing.summary, view.status.watched_facts()]),

@@ -67,7 +67,7 @@ pub struct ListArgs {
     #[arg(long, value_name = "ACTOR")]
     pub actor: Option<String>,
     /// Filter by action, as shown in the ACTION column
-    #[arg(long, value_name = "ACTION")]
+    #[arg(long = "action", alias = "act", value_name = "ACTION")]
     pub act: Option<String>,
     /// Same as the CLUSTER argument
     #[arg(long, value_name = "CLUSTER")]
@@ -174,7 +174,7 @@ async fn warn_unmatched(arguments: &ListArgs, context: &Context) -> Result<()> {
     let mut is_combination = since.is_some() || until.is_some() || refused;
     let mut is_explained = false;
     for (flag, value, alone) in [
-        ("--act", &act, ListArgs { act: act.clone(), ..all.clone() }),
+        ("--action", &act, ListArgs { act: act.clone(), ..all.clone() }),
         ("--actor", &actor, ListArgs { actor: actor.clone(), ..all.clone() }),
         ("--cluster", &cluster, ListArgs { cluster: cluster.clone(), ..all.clone() }),
     ] {

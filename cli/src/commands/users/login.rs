@@ -161,7 +161,7 @@ fn describe(output: &LoginOutput, context: &Context) -> String {
     }
     let flag = match context.has_default_operator_dir {
         true => String::new(),
-        false => format!(" --operator-dir {}", shell::quoted(&directory)),
+        false => format!(" --user-dir {}", shell::quoted(&directory)),
     };
     let _ = writeln!(text, "recovery key  {}", view.recovery_key_fingerprint);
     if let Some(signers) = &output.signers {

@@ -32,7 +32,7 @@ impl Demo<'_> {
     ) -> Result<()> {
         self.reporter.begin("recovering from the fleet");
         let to = self.clean_path("restored/after-the-loss")?;
-        let selection = [OsStr::new("--point"), OsStr::new(&point.name)];
+        let selection = [OsStr::new("--backup"), OsStr::new(&point.name)];
         self.restore(&selection, &to, DemoRestoreKey::RecoveryKey, expected).await?;
         self.reporter.report(&format!(
             "Restored {} with only the recovery key. Compared {}: no differences.",

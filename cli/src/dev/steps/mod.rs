@@ -251,7 +251,7 @@ impl Demo<'_> {
         let arguments = [
             OsStr::new("backup"),
             OsStr::new("export"),
-            OsStr::new("--point"),
+            OsStr::new("--backup"),
             OsStr::new(&point.name),
             OsStr::new("--out"),
             file.as_os_str(),

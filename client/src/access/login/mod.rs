@@ -222,7 +222,7 @@ impl Login<'_> {
                 Ok(view) => {
                     self.session.observer().warn(
                         "the token was not used, because you are already logged in. To log in as \
-                         another user, pass --operator-dir DIR. To replace your credentials, run \
+                         another user, pass --user-dir DIR. To replace your credentials, run \
                          `strongroom user enroll TOKEN`",
                     );
                     return Ok(view);
@@ -320,7 +320,7 @@ impl Login<'_> {
             existing.identity.fleet
         );
         Err(Error::new(Code::WrongFleet, message).with_remedy(
-            "pass a new directory with --operator-dir DIR, or move this directory away if you no \
+            "pass a new directory with --user-dir DIR, or move this directory away if you no \
              longer use that fleet",
         ))
     }

@@ -128,13 +128,13 @@ impl EnrollTokenIssuer {
                     .with_remedy(
                         "do not trust these coordinators unless the recovery key was rotated. If it \
                          was, replace that file with the new recovery.pub, or pass the new one with \
-                         --recovery-key",
+                         --recovery-pub",
                     ));
                 }
             }
             None => client.observer().warn(&format!(
                 "the token pins the recovery key that the coordinators reported ({reported}); verify \
-                 this fingerprint, or pass recovery.pub with --recovery-key"
+                 this fingerprint, or pass recovery.pub with --recovery-pub"
             )),
         }
         let coordinators = crate::connection::client::client_addresses(&status.nodes);
@@ -193,7 +193,7 @@ impl EnrollTokenIssuer {
         let command = match kind {
             TokenKind::Agent => format!("strongroom agent enroll {text}{directory}"),
             TokenKind::Agents => format!("strongroom agent enroll {text}{directory} --name NAME"),
-            TokenKind::Operator => format!("strongroom operator enroll {text}{directory}"),
+            TokenKind::Operator => format!("strongroom user enroll {text}{directory}"),
         };
         Ok(TokenView {
             token: text,

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use bundle::{BundleOrigin, ItemKey, ItemKind};
 use point::diff::RenderedChange;
@@ -13,6 +14,7 @@ use proto_types::{LogTime, Sequence, count};
 use sources::history::{BackupComparison, ComparedBackup, DiffDetail, NameSearch, Timeline};
 
 use super::lifetime::{LastGoodBackups, namespace_deletions};
+use crate::backup::items::targets::defined_namespace;
 use crate::backup::last_good::LossSpans;
 use crate::backup::store::reader::ClusterBackups;
 use crate::backup::{DiffOptions, ItemFilter, NameFilter, PointKey, Repository};
@@ -20,7 +22,8 @@ use crate::selector::Selector;
 use crate::{Client, Result};
 
 pub use super::changes_report::{
-    BurstView, ChangeView, ChangesView, ClusterChangesView, GroupView, NamespaceDeletionView,
+    BurstView, ChangeView, ChangesView, ClusterChangesView, GroupView, ItemRestoreView,
+    NamespaceDeletionView,
 };
 
 /// The clusters, time range and items to report.
@@ -55,6 +58,8 @@ struct ChangesQuery<'a> {
 pub(crate) struct ClusterChanges {
     /// Contains only the steps in the requested time range.
     pub(super) timeline: Timeline,
+    /// Selects the requested items. The timeline may have other Namespaces too.
+    pub(super) wanted: HistoryItemFilter,
     /// The diff of each pair in each timeline step.
     pub(super) rendered: Vec<Vec<RenderedChange>>,
     /// The last good backup of each deleted namespace, by the first backup that shows the deletion.
@@ -93,12 +98,13 @@ impl Client {
         keys: &[PointKey],
         on_cluster: impl FnMut(&dyn Fn() -> ChangesView) -> ControlFlow<()>,
     ) -> Result<ChangesView> {
-        self.repository().changes_progressively(options, None, keys, on_cluster).await
+        self.repository()
+            .filtered_changes(options, &NameFilter::default(), false, keys, on_cluster)
+            .await
     }
 
-    /// Like [`Self::changes_progressively`], but only for the items that `names` selects. The
-    /// changes that make up the deletion of a namespace are reported as one, in
-    /// [`ChangesView::deleted_namespaces`].
+    /// Like [`Self::changes_progressively`], but only for the items that `names` selects, and
+    /// summarized as [`Repository::filtered_changes`] describes.
     pub async fn change_feed(
         &self,
         options: &ChangesRequest,
@@ -106,7 +112,7 @@ impl Client {
         keys: &[PointKey],
         on_cluster: impl FnMut(&dyn Fn() -> ChangesView) -> ControlFlow<()>,
     ) -> Result<ChangesView> {
-        self.repository().changes_progressively(options, Some(names), keys, on_cluster).await
+        self.repository().filtered_changes(options, names, true, keys, on_cluster).await
     }
 }
 
@@ -144,18 +150,22 @@ impl Repository {
         options: &ChangesRequest,
         keys: &[PointKey],
     ) -> Result<ChangesView> {
-        self.changes_progressively(options, None, keys, |_| ControlFlow::Continue(())).await
+        let names = NameFilter::default();
+        self.filtered_changes(options, &names, false, keys, |_| ControlFlow::Continue(())).await
     }
 
-    async fn changes_progressively(
+    /// Returns the changes to the items that `names` selects. With `is_feed`, a Helm upgrade's records
+    /// are one change, and so is a namespace's deletion, in [`ChangesView::deleted_namespaces`].
+    pub async fn filtered_changes(
         &self,
         options: &ChangesRequest,
-        feed: Option<&NameFilter>,
+        names: &NameFilter,
+        is_feed: bool,
         keys: &[PointKey],
         on_cluster: impl FnMut(&dyn Fn() -> ChangesView) -> ControlFlow<()>,
     ) -> Result<ChangesView> {
         let (session, items) = (self.session(), &options.items);
-        let search = feed.map(NameFilter::search).transpose()?.unwrap_or_default();
+        let search = names.search()?;
         let clusters = self.clusters_to_scan(&options.clusters, &options.selector).await?;
         let query = ChangesQuery {
             repository: self,
@@ -172,9 +182,15 @@ impl Repository {
             async |cluster: &str, backups: &ClusterBackups| query.read(cluster, backups).await;
         let (scope, zone) = ((&clusters[..], Some(options.since)), session.time_zone());
         let answers = self
-            .scan(scope, keys, read, |all| ChangesView::of(all, options, feed, zone), on_cluster)
+            .scan(
+                scope,
+                keys,
+                read,
+                |all| ChangesView::of(all, options, (names, is_feed), zone),
+                on_cluster,
+            )
             .await?;
-        let view = ChangesView::of(&answers, options, feed, zone);
+        let view = ChangesView::of(&answers, options, (names, is_feed), zone);
         // A search hides the deleted items that may match the other filters.
         if !query.search.is_empty() {
             return Ok(view);
@@ -212,7 +228,11 @@ impl ChangesQuery<'_> {
             let kinds = backups.kinds(&reader, &self.search).await?;
             wanted = self.items.searching(&self.search, kinds);
         }
-        let what = (&wanted, Some(self.since));
+        // An object's Namespace decides from which backups it can be restored.
+        let (matches, is_search) = (wanted.clone(), !self.search.is_empty());
+        let tracked: HistoryItemFilter =
+            Arc::new(move |item| matches(item) || is_search && defined_namespace(item).is_some());
+        let what = (&tracked, Some(self.since));
         let (mut timeline, mut unread) =
             sources::history::timeline(&reader, points, what, &NoProgress).await?;
         let has_any = !timeline.steps.is_empty()
@@ -237,7 +257,11 @@ impl ChangesQuery<'_> {
             };
             BackupComparison { sides: [side(0), side(1)], pairs: &step.pairs }
         });
-        let detail = DiffDetail { is_full: self.is_full, assigns_groups: true };
+        let detail = DiffDetail {
+            is_full: self.is_full,
+            assigns_groups: true,
+            shows_contents: self.is_full,
+        };
         let rendered =
             sources::history::render_changes(&comparisons.collect::<Vec<_>>(), detail).await?;
         unread.extend(rendered.iter().flatten().filter_map(|rendered| rendered.unread.clone()));
@@ -252,6 +276,7 @@ impl ChangesQuery<'_> {
         let newest = backups.points[0].committed_ms;
         Ok(ClusterChanges {
             timeline,
+            wanted,
             rendered,
             last_good,
             newest,

@@ -3,12 +3,13 @@
 
 use std::collections::{HashMap, HashSet};
 
-use bundle::ProofState;
+use bundle::{ItemKind, ProofState};
 use jiff::tz::TimeZone;
 use point::diff::field_managers::ChangeAttribution;
 use point::diff::{ContentComparison, ItemGrouping, RenderedChange};
 use point::history::{self, ChangeBurst, ChangeEvent, ItemChangeKind};
 use point::inspect::item_kind_name;
+use point::items::secret_objects::helm_revision;
 use point::text::stored_text;
 use proto_types::{LogTime, Sequence};
 use serde::Serialize;
@@ -131,6 +132,36 @@ pub struct ChangeView {
     pub attribution: ChangeAttribution,
     #[serde(flatten)]
     pub told: RenderedChange,
+    /// In a feed, set if the change represents all changes to the records of a Helm release.
+    #[serde(skip)]
+    pub helm_summary: Option<String>,
+    /// In a feed, how to restore a deleted item in each cluster of its group.
+    #[serde(skip)]
+    pub restores: Vec<ItemRestoreView>,
+}
+
+/// The restore of one deleted item.
+pub struct ItemRestoreView {
+    pub cluster: String,
+    /// The last backup with the item, unless its deletion had already begun in that.
+    pub last_point: Option<String>,
+    /// The `restore` arguments that select the item and its target.
+    pub restore_args: Vec<String>,
+}
+
+impl ItemRestoreView {
+    fn of(event: &ChangeEvent<'_>, answers: &[ClusterAnswer<'_, ClusterChanges>]) -> Option<Self> {
+        let (cluster, answer) = answers.iter().find(|(name, _)| *name == event.cluster)?;
+        let mut points = answer.as_ref().ok()?.as_ref()?.timeline.points.iter();
+        let info = &points.find(|it| it.info.sequence == event.points[0])?.info;
+        let item = &event.pair.item;
+        Some(Self {
+            cluster: (*cluster).to_owned(),
+            last_point: (!targets::is_deleted(item))
+                .then(|| format!("{cluster}@{}", info.sequence)),
+            restore_args: targets::item_args(item, info, item.kind == ItemKind::Record, false),
+        })
+    }
 }
 
 /// The completeness of one cluster's changes.
@@ -160,7 +191,7 @@ impl ChangesView {
     pub(super) fn of(
         answers: &[ClusterAnswer<'_, ClusterChanges>],
         options: &ChangesRequest,
-        feed: Option<&NameFilter>,
+        (names, is_feed): (&NameFilter, bool),
         zone: &TimeZone,
     ) -> Self {
         let (since, until) = (options.since, options.until);
@@ -176,7 +207,7 @@ impl ChangesView {
                     .get(&(deletion.namespace.key.clone(), deletion.first))
                     .copied();
                 let pairs = deletion.pairs.iter().copied().map(std::ptr::from_ref);
-                if feed.is_some() {
+                if is_feed && (answer.wanted)(deletion.namespace) {
                     merged.extend(pairs);
                     deleted_namespaces.push(NamespaceDeletionView::of(
                         cluster, timeline, &deletion, last_good, zone,
@@ -185,21 +216,27 @@ impl ChangesView {
                     undone_by.extend(pairs.map(|pair| (pair, last_good)));
                 }
             }
-            for mut event in events(cluster, answer) {
+            for mut event in events(cluster, answer).filter(|it| (answer.wanted)(&it.pair.item)) {
                 let pair = std::ptr::from_ref(event.pair);
                 event.points[0] = undone_by.get(&pair).copied().unwrap_or(event.points[0]);
                 all.extend((!merged.contains(&pair)).then_some(event));
             }
         }
         deleted_namespaces.sort_by_key(|deletion| std::cmp::Reverse(deletion.at));
-        if feed.is_some_and(|names| names.only_deleted) {
+        if names.only_deleted {
             all.retain(|event| event.change == ItemChangeKind::Deleted);
         }
         let found = all.len();
         all.retain(|event| options.all || event.rendered.is_significant());
         let left_out = found - all.len();
-        let group =
-            |bursts: Vec<ChangeBurst<'_>>| GroupView::of(&bursts, options.lines.brief, zone);
+        let group = |bursts: Vec<ChangeBurst<'_>>| {
+            let mut group = GroupView::of(&bursts, options.lines.brief, zone);
+            if is_feed {
+                group.add_restores(&bursts, answers);
+                group.summarize_helm_records(&bursts);
+            }
+            group
+        };
         let cluster =
             |(name, answer): &(&str, _)| ClusterChangesView::of(name, answer, (since, until), zone);
         Self {
@@ -282,6 +319,8 @@ impl GroupView {
             said: format_time_range(event.after, event.at, zone),
             attribution: event.rendered.attribution.clone(),
             told: if is_brief { RenderedChange::default() } else { event.rendered.clone() },
+            helm_summary: None,
+            restores: Vec::new(),
         };
         let newest = &bursts[0][0];
         Self {
@@ -290,6 +329,46 @@ impl GroupView {
             clusters: bursts.iter().map(burst).collect(),
             changes: bursts[0].iter().map(change).collect(),
         }
+    }
+
+    fn add_restores(
+        &mut self,
+        bursts: &[ChangeBurst<'_>],
+        answers: &[ClusterAnswer<'_, ClusterChanges>],
+    ) {
+        let mut restores: HashMap<String, Vec<ItemRestoreView>> = HashMap::new();
+        for event in bursts.iter().flatten().filter(|it| it.change == ItemChangeKind::Deleted) {
+            let of_item = restores.entry(path_of(&event.pair.item)).or_default();
+            if of_item.last().is_none_or(|newer| newer.cluster != event.cluster) {
+                of_item.extend(ItemRestoreView::of(event, answers));
+            }
+        }
+        for change in self.changes.iter_mut().filter(|it| it.change == ItemChangeKind::Deleted) {
+            change.restores = restores.remove(&change.path).unwrap_or_default();
+        }
+    }
+
+    /// Replaces the changes to a release's records with one, if they include a new revision.
+    fn summarize_helm_records(&mut self, bursts: &[ChangeBurst<'_>]) {
+        let added = bursts[0]
+            .iter()
+            .zip(0..)
+            .filter_map(|(it, at)| Some((history::added_revision(it)?, at)));
+        let (Some(((_, first), _)), Some(((release, last), at))) =
+            (added.clone().min(), added.max())
+        else {
+            return;
+        };
+        let revisions = match first == last {
+            _ if bursts.len() > 1 => "a new revision".to_owned(),
+            true => format!("revision {last}"),
+            false => format!("revisions {first} to {last}"),
+        };
+        let mut summary = self.changes.remove(at);
+        summary.helm_summary = Some(format!("Helm release {release}: {revisions}"));
+        summary.told = RenderedChange::default();
+        self.changes.retain(|it| helm_revision(it.path.as_bytes()).is_none());
+        self.changes.insert(0, summary);
     }
 }
 

@@ -1,4 +1,4 @@
-//! Searches item names in all kept backups of one or more clusters, including deleted items.
+//! Searches item names or contents in all kept backups of one or more clusters, including deleted items.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -7,16 +7,20 @@ use std::sync::{Arc, Mutex};
 use bundle::{BundleOrigin, Item, ItemKey, ProofState};
 use point::history::{HistoryItemFilter, ItemChangeKind};
 use point::inspect::item_kind_name;
+use point::items::content_query::ContentQuery;
+use point::items::document::SecretDisplay;
 use point::point_store::PointSelector;
 use point::progress::NoProgress;
 use point::text::stored_text;
-use proto_types::{Sequence, lock};
+use proto_types::{ByteCount, Sequence, count, lock};
 use serde::Serialize;
 use source_kubernetes::KindCatalog;
-use sources::history::{ItemVersionRun, NameSearch, Timeline};
+use sources::content_search::{self, ContentMatches};
+use sources::history::{ItemVersionRun, NameSearch, TEXT_BYTES_MAX, Timeline};
 
 use super::lifetime::{
-    LastGoodBackups, Lifetime, has_children, is_live, lifetimes, restorable_place, run_at,
+    LastGoodBackups, Lifetime, has_children, is_live, lifetimes, match_periods, restorable_place,
+    run_at,
 };
 use super::scan::{ClusterAnswer, require_fully_read};
 use crate::backup::items::filter::path_of;
@@ -24,6 +28,7 @@ use crate::backup::items::targets::{self, defined_namespace, object_name};
 use crate::backup::last_good::LossSpans;
 use crate::backup::store::reader::ClusterBackups;
 use crate::backup::{ErrorView, ItemFilter, ItemId, NameFilter, PointKey, Repository, UnreadView};
+use crate::name_list::first_names;
 use crate::selector::Selector;
 use crate::shell::restore_command;
 use crate::{Client, Error, Result, datetime};
@@ -72,6 +77,9 @@ pub struct FoundItem {
     pub state: &'static str,
     /// Newest first, and never empty.
     pub periods: Vec<PeriodView>,
+    /// In a search of contents, where and when the text occurred. Newest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub matches: Vec<ContentMatchView>,
     /// The last backup that has the item, preferably one from which it can be restored.
     pub last_point: String,
     /// The command that restores the item. For a Namespace, it includes the contents.
@@ -117,6 +125,27 @@ pub struct PeriodView {
     pub deleted_local: Option<String>,
 }
 
+/// A period in which one field of an item contained the text of a search.
+#[derive(Clone, Serialize)]
+pub struct ContentMatchView {
+    pub field: String,
+    /// The start of its matching line. It is hidden in a search of secret values.
+    pub value: String,
+    pub first_point: String,
+    pub last_point: String,
+    /// Commit times of the first and the last backup in which the field matched.
+    pub first_seen: String,
+    pub last_seen: String,
+    /// Commit time of the first backup in which it no longer matched.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ended: Option<String>,
+    #[serde(skip)]
+    pub first_seen_local: String,
+    /// That time for display, `still present` or `unknown`.
+    #[serde(skip)]
+    pub ended_local: String,
+}
+
 /// The completeness of the search in one cluster.
 #[derive(Clone, Default, Serialize)]
 pub struct ClusterSearchView {
@@ -146,7 +175,7 @@ impl Client {
         keys: &[PointKey],
         on_cluster: impl FnMut(&dyn Fn() -> FindView) -> ControlFlow<()>,
     ) -> Result<FindView> {
-        self.repository().find_progressively(request, keys, on_cluster).await
+        self.repository().search(request, None, keys, on_cluster).await
     }
 }
 
@@ -154,12 +183,15 @@ impl Repository {
     /// Searches item names in all kept backups. The result names clusters that could not be read.
     #[proto::boxed]
     pub async fn find(&self, request: &FindRequest, keys: &[PointKey]) -> Result<FindView> {
-        self.find_progressively(request, keys, |_| ControlFlow::Continue(())).await
+        self.search(request, None, keys, |_| ControlFlow::Continue(())).await
     }
 
-    async fn find_progressively(
+    /// Like [`Client::find_progressively`], but with `content` it returns only the items that have or
+    /// had that text. With coordinators, a search of secret values fails unless it is audited.
+    pub async fn search(
         &self,
         request: &FindRequest,
+        content: Option<&ContentQuery>,
         keys: &[PointKey],
         on_cluster: impl FnMut(&dyn Fn() -> FindView) -> ControlFlow<()>,
     ) -> Result<FindView> {
@@ -171,6 +203,7 @@ impl Repository {
             repository: self,
             request,
             search,
+            content,
             keys,
             cluster_count: clusters.len(),
             best: Mutex::default(),
@@ -189,6 +222,7 @@ struct FindQuery<'a> {
     repository: &'a Repository,
     request: &'a FindRequest,
     search: NameSearch,
+    content: Option<&'a ContentQuery>,
     keys: &'a [PointKey],
     cluster_count: usize,
     /// The best matches of all clusters so far, up to the limit.
@@ -239,14 +273,27 @@ impl FindQuery<'_> {
         let (timeline, mut unread) =
             sources::history::timeline(&reader, &backups.points, (&tracked, None), &NoProgress)
                 .await?;
+        let runs = timeline.version_runs();
+        let mut contents = ContentMatches::default();
+        if let Some(query) = self.content {
+            let client = self.repository.client();
+            if let Some(client) = client.filter(|_| query.secrets == SecretDisplay::Revealed) {
+                client.record_reveal(backups.opened.info()).await?;
+            }
+            let items = runs.values().map(Vec::as_slice).filter(|runs| wanted(runs[0].item));
+            let items: Vec<_> = items.collect();
+            contents = content_search::search(&reader, &timeline, &items, query).await?;
+            unread.append(&mut contents.unread);
+            unread.sort_by_key(|(sequence, _)| std::cmp::Reverse(*sequence));
+            unread.dedup_by_key(|(sequence, _)| *sequence);
+        }
         let removed = self.repository.take_removed(cluster, &mut unread).await?;
 
-        let runs = timeline.version_runs();
         let matching: Vec<&Item> =
             runs.values().map(|runs| runs[0].item).filter(|item| wanted(item)).collect();
         self.record_matched_flags(&matching, &kinds);
         let losses = self.repository.loss_spans(cluster, &timeline).await;
-        let mut found = self.items(cluster, &timeline, &runs, &wanted, losses);
+        let mut found = self.items(cluster, &timeline, &runs, (&wanted, &contents), losses);
         let matches = found.len();
         let limit = self.request.limit.unwrap_or(usize::MAX);
         found.sort_by(|(one, _), (other, _)| one.order().cmp(&other.order()));
@@ -259,9 +306,25 @@ impl FindQuery<'_> {
 
         let pruned =
             removed.iter().map(|it| format!("{cluster}@{it} was pruned during the search"));
+        let skipped = contents.skipped.iter().map(|key| ItemId::new(&key.source, &key.path).name());
+        let skipped = Some(Vec::from_iter(skipped)).filter(|it| !it.is_empty()).map(|names| {
+            let (number, limit) =
+                (count(names.len() as u64, "item"), ByteCount::new(TEXT_BYTES_MAX));
+            format!(
+                "did not search {number} with binary content or over {limit}: {}",
+                first_names(&names)
+            )
+        });
         let unread = unread.into_iter().map(|(sequence, reason)| UnreadView {
             point: format!("{cluster}@{sequence}"),
             reason,
+        });
+        let metadata = backups.opened.manifest().metadata.iter().filter(|_| self.content.is_some());
+        let excluded = metadata.filter_map(|(source, bytes)| {
+            let limits = KindCatalog::decode(bytes).describe_selection()?;
+            Some(format!(
+                "source {source} backs up only some objects ({limits}), so others were not searched"
+            ))
         });
         let is_verified =
             backups.opened.origin() == BundleOrigin::Proven && !reader.has_seen_replaced_signer();
@@ -270,7 +333,11 @@ impl FindQuery<'_> {
             points: timeline.points.len(),
             matches,
             origin: Some(if is_verified { "proven" } else { "unproven" }),
-            notes: pruned.chain(self.source_notes(cluster, &timeline)).collect(),
+            notes: pruned
+                .chain(skipped)
+                .chain(excluded)
+                .chain(self.source_notes(cluster, &timeline))
+                .collect(),
             unread: unread.collect(),
             error: None,
         })
@@ -315,7 +382,7 @@ impl FindQuery<'_> {
         cluster: &str,
         timeline: &Timeline,
         all_runs: &BTreeMap<&'t ItemKey, Vec<ItemVersionRun<'t>>>,
-        wanted: &HistoryItemFilter,
+        (wanted, contents): (&HistoryItemFilter, &ContentMatches<'t>),
         losses: LossSpans,
     ) -> Vec<(FoundItem, usize)> {
         let (candidates, session) = (timeline.restore_candidates(), self.repository.session());
@@ -338,6 +405,10 @@ impl FindQuery<'_> {
 
         let mut found = Vec::new();
         for (key, runs) in all_runs.iter().filter(|(_, runs)| wanted(runs[0].item)) {
+            let matched = match self.content {
+                Some(_) if runs.iter().all(|run| contents.fields(run).is_empty()) => continue,
+                _ => match_periods(timeline, runs, |run| contents.fields(run)),
+            };
             let periods = lifetimes(timeline, runs);
             let state = match periods.last() {
                 Some(Lifetime { deleted: Some(_), .. }) => "deleted",
@@ -360,7 +431,7 @@ impl FindQuery<'_> {
             let contents = defined_namespace(run.item).filter(|_| live.is_some());
             let restore_args = restorable.map(|_| {
                 let info = &timeline.points[place].info;
-                let mut args = vec!["--point".to_owned(), point(place)];
+                let mut args = vec!["--backup".to_owned(), point(place)];
                 if let Some(bucket) = session.bucket() {
                     args.extend(crate::shell::bucket_args(bucket.url(), bucket.time()));
                 }
@@ -378,7 +449,22 @@ impl FindQuery<'_> {
                 _ if live.is_none() => Some("its deletion began before the oldest kept backup"),
                 _ => None,
             };
+            let matches = matched.iter().map(|(field, it)| ContentMatchView {
+                field: field.field.clone(),
+                value: field.value.clone(),
+                first_point: point(it.first),
+                last_point: point(it.last),
+                first_seen: datetime::rfc3339(time(it.first)),
+                last_seen: datetime::rfc3339(time(it.last)),
+                ended: it.deleted.map(|place| datetime::rfc3339(time(place))),
+                first_seen_local: local(it.first, false),
+                ended_local: match it.deleted {
+                    Some(place) => local(place, place + 1 != it.last),
+                    None => if it.last == 0 { "still present" } else { "unknown" }.to_owned(),
+                },
+            });
             let item = FoundItem {
+                matches: matches.collect(),
                 cluster: cluster.to_owned(),
                 source: key.source.clone(),
                 path: path_of(run.item),
@@ -391,7 +477,10 @@ impl FindQuery<'_> {
                 caveat: caveat.or_else(|| warning.map(str::to_owned)),
                 id: ItemId::new(&key.source, &key.path),
                 is_namespace: contents.is_some(),
-                rank: self.search.rank(run.item),
+                // The items that still have the text come first.
+                rank: matched
+                    .first()
+                    .map_or_else(|| self.search.rank(run.item), |it| u8::from(it.1.last > 0)),
             };
             found.push((item, place));
         }

@@ -11,12 +11,14 @@ use point::OpenedPoint;
 use point::diff::field_managers::ChangeAttribution;
 use point::diff::{ContentComparison, RenderedChange};
 use point::history::{self, BackupView, HistoryItemFilter, HistoryReader, ItemChangeKind};
+use point::inspect::item_kind_name;
 use point::text::escape::{self, plain};
 use proto_types::{Code, count};
 use serde::Serialize;
 use source_kubernetes::KindCatalog;
 use sources::history::{
     BackupComparison, ComparedBackup, DiffDetail, ItemVersionRun, RestoreCandidateIndex, Timeline,
+    TimelineStep,
 };
 
 use super::lifetime::{has_children, restorable_place};
@@ -63,6 +65,9 @@ pub struct HistoryView {
 pub struct ItemHistory {
     pub source: String,
     pub path: String,
+    /// The name for display.
+    #[serde(skip)]
+    pub title: String,
     /// Newest first.
     pub states: Vec<ItemVersionView>,
 }
@@ -185,6 +190,9 @@ impl Client {
     }
 }
 
+/// The diff of each version, by its item and the index of its first backup. Empty with `--brief`.
+type VersionDiffs = BTreeMap<(ItemKey, usize), RenderedChange>;
+
 /// The scope and results of a history search.
 struct HistorySearchResult {
     cluster: String,
@@ -193,8 +201,7 @@ struct HistorySearchResult {
     /// The arguments that select the bucket that was searched, if any.
     bucket: Option<Vec<String>>,
     timeline: Timeline,
-    /// The diff of each pair in each timeline step. Empty with `--brief`.
-    rendered: Vec<Vec<RenderedChange>>,
+    rendered: VersionDiffs,
     /// Backups and files that could not be read.
     unread: Vec<UnreadView>,
     /// The path of an item with a similar name, to suggest.
@@ -216,6 +223,10 @@ impl HistorySearchResult {
         let items = found.values().map(|stretches| ItemHistory {
             source: stretches[0].item.key.source.clone(),
             path: path_of(stretches[0].item),
+            title: targets::item_title(
+                item_kind_name(stretches[0].item.kind),
+                &path_of(stretches[0].item),
+            ),
             states: stretches
                 .iter()
                 .map(|version_run| states.of(version_run, &stretches[0]))
@@ -233,24 +244,41 @@ impl HistorySearchResult {
     }
 }
 
-/// Computes the diffs of all timeline steps. `reader` returns the reader for the backup at an
-/// index.
+/// Computes the diffs of all versions. `reader` returns the reader for the backup at an index.
 async fn compute_diffs<'r>(
     timeline: &'r Timeline,
     reader: impl Fn(usize) -> &'r HistoryReader<'r>,
     lines: &DiffOptions,
-) -> Result<Vec<Vec<RenderedChange>>> {
-    let comparisons = timeline.steps.iter().filter(|_| !lines.brief).map(|step| {
+) -> Result<VersionDiffs> {
+    let Some(oldest) = timeline.points.len().checked_sub(1).filter(|_| !lines.brief) else {
+        return Ok(VersionDiffs::new());
+    };
+    let first = TimelineStep {
+        newer: oldest,
+        pairs: timeline.first_versions(),
+        beside: Default::default(),
+    };
+    let steps = || timeline.steps.iter().chain([&first]);
+    let comparisons = steps().map(|step| {
         let side = |place: usize, beside| ComparedBackup {
             reader: reader(place),
             info: &timeline.points[place].info,
             beside,
         };
-        let sides = [side(step.newer + 1, &step.beside[0]), side(step.newer, &step.beside[1])];
-        BackupComparison { sides, pairs: &step.pairs }
+        let older = side(oldest.min(step.newer + 1), &step.beside[0]);
+        BackupComparison { sides: [older, side(step.newer, &step.beside[1])], pairs: &step.pairs }
     });
-    let detail = DiffDetail { is_full: lines.full, assigns_groups: false };
-    Ok(sources::history::render_changes(&comparisons.collect::<Vec<_>>(), detail).await?)
+    let detail = DiffDetail { is_full: lines.full, assigns_groups: false, shows_contents: true };
+    let rendered =
+        sources::history::render_changes(&comparisons.collect::<Vec<_>>(), detail).await?;
+    let keys =
+        steps().flat_map(|step| step.pairs.iter().map(|it| (it.item.key.clone(), step.newer)));
+    let mut diffs: VersionDiffs = keys.zip(rendered.into_iter().flatten()).collect();
+    // The owners of the oldest version's fields need not have created the object.
+    for (_, diff) in diffs.iter_mut().filter(|((_, place), _)| *place == oldest) {
+        diff.attribution = ChangeAttribution::default();
+    }
+    Ok(diffs)
 }
 
 async fn search_repository(
@@ -392,7 +420,7 @@ impl VersionViewBuilder<'_> {
     fn of(&self, version_run: &ItemVersionRun<'_>, newest: &ItemVersionRun<'_>) -> ItemVersionView {
         let HistorySearchResult { cluster, timeline, rendered, .. } = self.searched;
         let point = |place: usize| format!("{cluster}@{}", timeline.points[place].info.sequence);
-        let rendered = version_run.pair.and_then(|(step, pair)| rendered.get(step)?.get(pair));
+        let rendered = rendered.get(&(version_run.item.key.clone(), version_run.first));
         let change = match (version_run.change, rendered.map(|rendered| rendered.likeness)) {
             (ItemChangeKind::Sealed, Some(ContentComparison::Differs)) => ItemChangeKind::Changed,
             (change, _) => change,
@@ -454,7 +482,7 @@ impl VersionViewBuilder<'_> {
         let mut add = |option: &str, value: String| args.extend([option.to_owned(), value]);
         match files.get(place) {
             Some(file) => add("--from", file.to_string_lossy().into_owned()),
-            None => add("--point", format!("{cluster}@{}", info.sequence)),
+            None => add("--backup", format!("{cluster}@{}", info.sequence)),
         }
         args.extend(self.searched.bucket.iter().flatten().cloned());
         args.extend(targets::item_args(

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bundle::{Item, ItemKey, ProofState};
 use point::history::{ItemChangeKind, ItemPair};
+use point::items::content_query::FieldMatch;
 use point::text::stored_text;
 use source_vault::{RestorableVersion, version_to_restore};
 use sources::history::{ItemVersionRun, RestoreCandidate, RestoreCandidateIndex, Timeline};
@@ -52,6 +53,33 @@ pub(super) fn lifetimes(timeline: &Timeline, runs: &[ItemVersionRun<'_>]) -> Vec
             None => {}
         }
     }
+    all
+}
+
+/// Returns each field of an item that matches a search, with each period in which it did. The newest
+/// periods come first, and `deleted` is the first backup that shows no match.
+pub(super) fn match_periods<'a, 't>(
+    timeline: &Timeline,
+    runs: &ItemRuns<'t>,
+    fields: impl Fn(&ItemVersionRun<'t>) -> &'a [FieldMatch],
+) -> Vec<(&'a FieldMatch, Lifetime)> {
+    let mut all: Vec<(&FieldMatch, Lifetime)> = Vec::new();
+    for run in runs.iter().rev() {
+        let shows_it = |place: &usize| {
+            run.change != ItemChangeKind::Deleted
+                || was_read(timeline, *place, &run.item.key.source)
+        };
+        let mut new: BTreeSet<&FieldMatch> = fields(run).iter().collect();
+        for (field, open) in all.iter_mut().filter(|(_, it)| it.deleted.is_none()) {
+            match new.remove(field) {
+                true => open.last = run.last,
+                false => open.deleted = (run.last..=run.first).rev().find(shows_it),
+            }
+        }
+        let period = || Lifetime { first: run.first, last: run.last, deleted: None };
+        all.extend(new.into_iter().map(|field| (field, period())));
+    }
+    all.sort_by_key(|(_, period)| period.last);
     all
 }
 

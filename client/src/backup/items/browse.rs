@@ -8,6 +8,7 @@ use point::OpenedPoint;
 use point::diff::RenderedChange;
 use point::history::item_comparison::is_key;
 use point::history::items::find;
+use point::items::content_query::ContentQuery;
 use point::items::document::{DocumentBody, ItemDocument, SecretDisplay};
 use point::point_store::{PointInfo, PointSelector};
 use point::restore::incomplete_sources;
@@ -15,7 +16,6 @@ use proto::v1;
 use proto::v1::audit_client::AuditClient;
 use proto::v1::record_backup_use_request::Usage;
 use proto_types::Code;
-use serde_json::Value;
 use sources::documents;
 use sources::history::TEXT_BYTES_MAX;
 
@@ -253,14 +253,15 @@ impl BackupBrowser {
             let is_key = |item: &Item| self.newest_keys.contains(&item.key);
             let read =
                 documents::read(&self.opened, &items, &is_key, SecretDisplay::Masked).await?;
-            for ((_, at, _), document) in batch.iter().zip(read) {
+            for ((_, at, item), document) in batch.iter().zip(read) {
                 match document.body {
-                    DocumentBody::Fields(fields) => {
-                        matches[*at] = fields_contain(&fields, "", &query)
-                    }
-                    DocumentBody::Text(text) => matches[*at] = text.to_lowercase().contains(&query),
-                    DocumentBody::Description(_) => {}
                     DocumentBody::Unavailable(_) => unsearched += 1,
+                    body => {
+                        let is_object = targets::object_name(item).is_some();
+                        let query = ContentQuery::public(&query);
+                        matches[*at] =
+                            !documents::matching_fields(&query, is_object, body).is_empty();
+                    }
                 }
             }
         }
@@ -320,20 +321,5 @@ pub(crate) fn warn_about_backup(opened: &OpenedPoint, observer: &dyn Observer) {
             backup_id(opened.info()),
             source.reason
         ));
-    }
-}
-
-/// Returns whether the field `name`, or one nested in it, contains `query` in the form `name: value`.
-fn fields_contain(value: &Value, name: &str, query: &str) -> bool {
-    let contains = |text: &str| format!("{name}: {text}").to_lowercase().contains(query);
-    match value {
-        Value::Object(fields) => {
-            contains("") || fields.iter().any(|(name, it)| fields_contain(it, name, query))
-        }
-        Value::Array(values) => {
-            contains("") || values.iter().any(|it| fields_contain(it, name, query))
-        }
-        Value::String(text) => contains(text),
-        other => contains(&other.to_string()),
     }
 }

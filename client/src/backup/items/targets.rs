@@ -5,6 +5,8 @@ use std::mem::take;
 
 use bundle::{Item, ItemKind};
 use point::OpenedPoint;
+use point::inspect::item_kind_name;
+pub(crate) use point::patterns::escaped;
 use point::point_store::PointInfo;
 use point::restore::{RestoreTarget, TargetUndo, UndoInputs};
 use point::text::escape::plain;
@@ -128,23 +130,6 @@ pub(crate) fn pattern(item: &Item, info: &PointInfo) -> String {
     pattern + &escaped(path)
 }
 
-/// Escapes a path for use in a pattern.
-pub(crate) fn escaped(path: &[u8]) -> String {
-    let mut pattern = String::new();
-    for chunk in path.utf8_chunks() {
-        for c in chunk.valid().chars() {
-            if matches!(c, '*' | '?' | '[' | ']' | '{' | '}' | '\\') {
-                pattern.push('\\');
-            }
-            pattern.push(c);
-        }
-        // `?` matches one byte.
-        pattern.extend(chunk.invalid().iter().map(|_| '?'));
-    }
-    // Patterns accept control characters in the form in which they are printed.
-    plain(&pattern)
-}
-
 /// Plans the undo of a target that recorded its changes in a journal.
 pub(crate) async fn plan_undo<'p>(
     kind: &str,
@@ -230,6 +215,19 @@ pub(crate) fn is_deleted(item: &Item) -> bool {
 pub(crate) fn defined_namespace(item: &Item) -> Option<String> {
     let name = item.key.path.starts_with(b"core/Namespace/").then(|| object_name(item))??;
     Some(name.name)
+}
+
+/// Returns the kind and name of a Kubernetes object, such as `Deployment shop/web`, or the path of
+/// any other item. `kind` is that of the item, or of the target to which it is restored.
+pub fn item_title(kind: &str, path: &str) -> String {
+    let is_object = [item_kind_name(ItemKind::Object), "kubernetes"].contains(&kind);
+    match ObjectName::parse(path.as_bytes()).filter(|_| is_object) {
+        Some(ObjectName { kind, namespace: Some(at), name }) => {
+            format!("{} {at}/{name}", kind.kind)
+        }
+        Some(ObjectName { kind, name, .. }) => format!("{} {name}", kind.kind),
+        None => path.to_owned(),
+    }
 }
 
 /// Returns the name of an item that is a Kubernetes object.

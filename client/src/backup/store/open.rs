@@ -446,7 +446,7 @@ impl LocatedPoint {
         let (user, fingerprint) =
             (plain(&client.user_name()?), access.key().public().fingerprint());
         let remedy = format!(
-            "ask a signer to run `strongroom access grant {user} --cluster {cluster} --fingerprint \
+            "ask a signer to run `strongroom access grant {user} --cluster {cluster} --user-fingerprint \
              {fingerprint}`, or pass the cluster key with --kek"
         );
         Ok(loaded(NO_GRANT, &remedy))

@@ -44,7 +44,8 @@ impl Session {
 }
 
 impl Client {
-    pub(crate) fn repository(&self) -> Repository {
+    /// Returns the backups on this client's coordinators.
+    pub fn repository(&self) -> Repository {
         Repository::Fleet(self.clone())
     }
 }

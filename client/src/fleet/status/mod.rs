@@ -299,6 +299,17 @@ impl From<Error> for StatusFailure {
     }
 }
 
+/// Limits the status to one cluster and the coordinators. Fails if there is no such cluster.
+pub fn retain_cluster(
+    status: &mut v1::GetStatusResponse,
+    name: &str,
+    local: LogTime,
+) -> Result<()> {
+    verdict::add_missing(status, local);
+    retain_clusters(status, &BTreeSet::from([name.to_owned()]));
+    if status.clusters.is_empty() { Err(crate::selector::unknown_cluster(name)) } else { Ok(()) }
+}
+
 /// Removes all other clusters and their findings. Keeps findings about the coordinators, which
 /// affect every cluster.
 pub(crate) fn retain_clusters(status: &mut v1::GetStatusResponse, names: &BTreeSet<String>) {

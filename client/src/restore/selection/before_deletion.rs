@@ -277,7 +277,7 @@ impl DeletionSearch {
             Some(Recommendation { point, flags, .. }) => (
                 "the selection was already being deleted in the backups that have it".to_owned(),
                 format!(
-                    "to recreate the terminating objects, pass --point {point}{flags} instead of --at"
+                    "to recreate the terminating objects, pass --backup {point}{flags} instead of --at"
                 ),
             ),
             None => (self.describe_absence(cluster, "no backup"), self.remedy(cluster)),
@@ -311,7 +311,7 @@ impl DeletionSearch {
             }
             _ => format!(
                 "check the names, the namespace and the target. To search by name, run \
-                 `strongroom backup history NAME --cluster {cluster}`"
+                 `strongroom history NAME --cluster {cluster}`"
             ),
         }
     }

@@ -189,7 +189,7 @@ fn unchanged_hint(offered: RecencyClaim, is_idle: bool, age: &str) -> Option<Str
         format!(
             "nothing to restore: the target already matches the newest backup, made {age} ago. To restore an \
              item that was deleted before then, select it and pass --at before-deletion, or run \
-             `strongroom backup history NAME`"
+             `strongroom history NAME`"
         )
     })
 }
@@ -209,7 +209,7 @@ mod tests {
         ] {
             let message = unchanged_hint(offered, is_idle, "4s");
             assert_eq!(
-                message.is_some_and(|message| message.contains("backup history")),
+                message.is_some_and(|message| message.contains("strongroom history")),
                 expects_hint
             );
         }

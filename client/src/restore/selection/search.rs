@@ -91,7 +91,7 @@ impl UnmatchedRestore<'_> {
         }
         if self.context.backup.is_file() {
             return error.with_remedy(
-                "an export file contains one backup. To search all backups, run `strongroom backup history OBJECT`; \
+                "an export file contains one backup. To search all backups, run `strongroom history OBJECT`; \
                  to search several files, repeat --from",
             );
         }
@@ -108,7 +108,7 @@ impl UnmatchedRestore<'_> {
         if let Some(kind) = self.unknown_kinds.first() {
             let message = format!("--kind {}: this backup has no kind with that name", plain(kind));
             return Error::new(error.code(), message).with_flags_in("--kind").with_remedy(format!(
-                    "check the spelling with `kubectl api-resources`; if its CRD was deleted, `strongroom backup \
+                    "check the spelling with `kubectl api-resources`; if its CRD was deleted, `strongroom \
                      history {} --cluster {cluster}` searches older backups",
                     quoted(&plain(kind))
                 ));

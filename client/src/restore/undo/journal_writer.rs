@@ -45,7 +45,7 @@ impl<'a> JournalWriter<'a> {
     /// nothing, the journal is deleted.
     pub(crate) async fn finish(&self, outcome: Option<&RestoreOutcome<'_>>) -> Option<UndoCommand> {
         let mut journal = self.journal.take()?;
-        if self.log.snapshot().is_empty() {
+        if !self.log.has_changes() {
             journal.remove();
             return None;
         }
@@ -61,10 +61,11 @@ impl<'a> JournalWriter<'a> {
         journal: &mut Journal,
         outcome: Option<&RestoreOutcome<'_>>,
     ) -> Result<()> {
-        let (directory, writes) = (&journal.directory, self.log.snapshot());
+        let directory = &journal.directory;
         for target in &mut journal.header.targets {
             // A server's items have no UIDs, so the confirmed writes show which were created.
             if JournalFile::Written.path(directory, target.index).exists() {
+                let writes = self.log.snapshot();
                 let written = writes.written.iter().filter(|item| item.to == target.to);
                 let mut record = JournalRecord::default();
                 record.set_index(&Vec::from_iter(written.map(|item| &item.path)))?;

@@ -1,4 +1,5 @@
-//! Enrolls an agent pod with its mounted token, initially and whenever there is a new one.
+//! Enrolls an agent pod, initially and whenever there is a new token. The token is mounted, or is in
+//! the identity Secret, which no GitOps tool manages.
 //!
 //! The token and both private keys are stored before the request is sent, so a pod that is replaced
 //! at any point repeats the same request. The cluster key is created once the coordinators accept
@@ -31,6 +32,8 @@ use crate::{Error, Result};
 
 /// Interval between checks for a new token and for approval.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// Interval at which an enrolled agent looks for a token in its identity Secret.
+const DELIVERY_CHECK_MS: u64 = 30_000;
 /// Backoff for a refused token. Each attempt adds an audit event.
 const REFUSED_DELAY_MIN_MS: u64 = 10_000;
 const REFUSED_DELAY_MAX_MS: u64 = 300_000;
@@ -47,6 +50,8 @@ pub(super) struct Enroller<'a> {
     logged: HashMap<String, RetryLog>,
     /// Whether the running agent's signing key turned out not to be the registered one.
     is_key_outdated: bool,
+    /// When to look for a token in the identity Secret again.
+    next_delivery_check_ms: u64,
 }
 
 struct Backoff {
@@ -69,6 +74,7 @@ impl<'a> Enroller<'a> {
             refused,
             logged,
             is_key_outdated: false,
+            next_delivery_check_ms: 0,
         }
     }
 
@@ -180,10 +186,22 @@ impl<'a> Enroller<'a> {
         }
     }
 
-    /// Tries the tokens of unfinished requests, and then the mounted token.
+    /// Returns the token in the identity Secret, if there is one that the agent should use.
+    async fn delivered_token(&mut self) -> Result<Option<EnrollToken>> {
+        let now_ms = self.env.clock.elapsed_millis();
+        if self.record.is_enrolled() && now_ms < self.next_delivery_check_ms {
+            return Ok(None);
+        }
+        self.next_delivery_check_ms = now_ms + DELIVERY_CHECK_MS;
+        let token = self.identity.delivered_token().await?;
+        let token = token.and_then(|text| EnrollToken::from_text(text.trim()).ok());
+        Ok(token.filter(|token| self.record.action(token, false) == TokenAction::Redeem))
+    }
+
+    /// Tries the tokens of unfinished requests, the one in the identity Secret, and the mounted one.
     async fn poll(&mut self) -> Result<()> {
         let open = self.record.open_tokens.clone();
-        let open: Vec<_> =
+        let mut open: Vec<_> =
             open.iter().filter_map(|text| EnrollToken::from_text(text).ok()).collect();
         let mut is_pending = false;
         for token in &open {
@@ -191,6 +209,13 @@ impl<'a> Enroller<'a> {
             if self.record.open_tokens.is_empty() {
                 return Ok(());
             }
+        }
+        let delivered = self.delivered_token().await?;
+        if let Some(token) =
+            delivered.filter(|it| open.iter().all(|other| other.hash() != it.hash()))
+        {
+            self.redeem(&token).await?;
+            open.push(token);
         }
         match self.mounted_token()? {
             Some(token) if open.iter().any(|other| other.hash() == token.hash()) => {}
@@ -316,8 +341,9 @@ impl<'a> Enroller<'a> {
                  cluster's keys, and then the Helm command that it prints",
             ),
             Code::PermissionDenied | Code::AlreadyExists => error.with_remedy(
-                "set the Helm value `token` to a new token from `strongroom cluster enroll NAME`, \
-                 with --again if this cluster was enrolled before",
+                "if this cluster was enrolled before, run `strongroom cluster enroll NAME --again \
+                 --shares`, which gives the agent its keys and a new token. Otherwise set the Helm \
+                 value `token` to a token from `strongroom cluster enroll NAME`",
             ),
             _ => error,
         };

@@ -63,7 +63,7 @@ impl SavedLogin {
             self.identity.fleet
         );
         Err(Error::new(Code::WrongFleet, message)
-            .with_remedy("check the bucket's URL, or pass a new directory with --operator-dir DIR"))
+            .with_remedy("check the bucket's URL, or pass a new directory with --user-dir DIR"))
     }
 }
 
@@ -75,7 +75,7 @@ pub(super) fn require_usable_directory(
     root: &str,
     session: &Session,
 ) -> Result<()> {
-    let remedy = format!("pass --operator-dir with a new directory, and --ca-fingerprint {root}");
+    let remedy = format!("pass --user-dir with a new directory, and --ca-fingerprint {root}");
     let Some(login) = login else {
         // Do not create it yet, because it may be inside the coordinator's directory.
         let directory = session.operator_dir()?;

@@ -93,6 +93,7 @@ impl AgentRecovery {
             ..EnrollTokenSpec::default()
         };
         let token = issuer.issue(&wanted).await?.token;
+        agent_reinstall::write_agent_token(&keys.release, &self.target, &token).await?;
         Ok(RecoveredAgentView {
             cluster: self.cluster.clone(),
             install_command: agent_reinstall::install_command(&keys.release, connection, &token),

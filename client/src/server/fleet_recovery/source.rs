@@ -177,7 +177,7 @@ impl RecoverySource {
         access_catalog::require_verified_entries(session, record.state()).map_err(|error| {
             error.during(&format!("cannot recover from {}", record.name())).with_remedy(format!(
                 "recover a newer record from the bucket's earlier versions, and check who can write \
-                 to the bucket. To accept this record, pass --operator-dir with a new directory and \
+                 to the bucket. To accept this record, pass --user-dir with a new directory and \
                  --ca-fingerprint {}, and afterward run `strongroom access init --reset`",
                 self.root_sha256()
             ))

@@ -15,6 +15,10 @@ use proto_types::{BundleId, ByteCount, ClusterId, Code, lock};
 
 use coordinator_config::Limits;
 
+/// The number of uploads that an agent needs at a time. More only make it faster, and never get the
+/// second half of a coordinator's capacity.
+const NECESSARY_STREAMS: usize = 4;
+
 /// Tracks the uploads in progress. Clones share the counters.
 #[derive(Clone)]
 pub(crate) struct UploadAdmission {
@@ -60,7 +64,9 @@ impl UploadAdmission {
         let bytes = if state.bundle(&bundle).is_some() { 0 } else { bytes };
         let mut counts = self.lock();
         let in_flight = counts.clusters.get(&cluster).copied().unwrap_or_default();
-        if counts.streams >= self.limits.uploads_max {
+        // Each stream can hold a window of unread data, so this limit is also a memory budget.
+        let is_extra = in_flight.streams >= NECESSARY_STREAMS;
+        if counts.streams >= self.limits.uploads_max / if is_extra { 2 } else { 1 } {
             return Err(exhausted(format!(
                 "{} uploads are in progress on this coordinator; use another coordinator, or try \
                  again later",
@@ -191,6 +197,15 @@ mod tests {
             assert!(matches!(error.code(), Code::ResourceExhausted | Code::LimitReached));
             error.to_string()
         })
+    }
+
+    #[test]
+    fn extra_streams_leave_half_of_the_capacity_to_necessary_ones() {
+        let admission = admission(Limits { uploads_max: 12, ..Limits::default() });
+        let admit_all =
+            |cluster| Vec::from_iter((0..8).map_while(|_| admit(&admission, cluster, 1).ok()));
+        let (first, second) = (admit_all(HARBOUR), admit_all(VILLAGE));
+        assert_eq!((first.len(), second.len()), (6, 4));
     }
 
     #[test]

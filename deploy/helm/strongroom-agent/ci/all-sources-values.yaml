@@ -32,3 +32,5 @@ tolerations: [{key: dedicated, operator: Exists}]
 extraEnv: [{name: NO_PROXY, value: .svc}]
 extraVolumes: [{name: neuvector-api, secret: {secretName: neuvector-api}}]
 extraVolumeMounts: [{name: neuvector-api, mountPath: /etc/neuvector-api, readOnly: true}]
+restoreRequests:
+  enabled: true

@@ -65,9 +65,20 @@ subjects:
 {{- regexFind "strongroom-enroll-\\S*" (default "" .Values.token) -}}
 {{- end }}
 
+{{/* The sources. restoreRequests applies to the first one that backs up this cluster. */}}
+{{- define "strongroom-agent.sources" -}}
+{{- $sources := deepCopy .Values.sources -}}
+{{- $isWanted := dig "restoreRequests" "enabled" false .Values.AsMap -}}
+{{- range $sources -}}
+  {{- if and $isWanted (eq .kind "kubernetes") (not .kubeconfig) }}{{ $_ := set . "restore_requests" true }}{{ $isWanted = false }}{{ end -}}
+{{- end -}}
+{{- if $isWanted }}{{ fail "restoreRequests.enabled is set, but no source backs up this cluster. Add one of kind kubernetes without a kubeconfig" }}{{ end -}}
+{{- toYaml $sources -}}
+{{- end }}
+
 {{/* pod.json, the configuration of `strongroom agent up`. */}}
 {{- define "strongroom-agent.podConfig" -}}
-{{- $settings := set (.Values.settings | default dict | deepCopy) "sources" .Values.sources -}}
+{{- $settings := set (.Values.settings | default dict | deepCopy) "sources" (include "strongroom-agent.sources" . | fromYamlArray) -}}
 {{- with .Values.backups }}{{ $_ := set $settings "backups" . }}{{ end -}}
 {{- dict
   "name" (include "strongroom-agent.fullname" .)

@@ -7,6 +7,12 @@ Each template lists the rules for one source, by namespace. The key "*" has the 
 "*":
   # The UID of this namespace identifies the cluster.
   - {apiGroups: [""], resources: [namespaces], resourceNames: [kube-system], verbs: [get]}
+  {{- if .restore_requests }}
+  - {apiGroups: [strongroom.internal], resources: [restores], verbs: [list, watch]}
+  - {apiGroups: [strongroom.internal], resources: [restores/status], verbs: [patch]}
+  - {apiGroups: [""], resources: [events], verbs: [create]}
+  - {apiGroups: [""], resources: [serviceaccounts], resourceNames: [strongroom-restore], verbs: [impersonate]}
+  {{- end }}
   {{- if .controllers }}
   - {apiGroups: [apps], resources: [deployments, statefulsets], verbs: [get, list, watch]}
   - {apiGroups: [""], resources: [pods], verbs: [list]}
@@ -56,7 +62,7 @@ Each template lists the rules for one source, by namespace. The key "*" has the 
 
 {{- if .Values.rbac.create }}
 {{- $parts := list }}
-{{- range .Values.sources }}
+{{- range include "strongroom-agent.sources" . | fromYamlArray }}
   {{- /* A source with a kubeconfig does not use the ServiceAccount. */}}
   {{- if and (has .kind (list "kubernetes" "vault" "neuvector")) (not .kubeconfig) }}
     {{- if eq .kind "kubernetes" }}{{ $parts = append $parts (dict "*" $.Values.rbac.rules) }}{{ end }}

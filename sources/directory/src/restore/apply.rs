@@ -9,6 +9,7 @@
 //! - on Linux, one sync of the whole file system, which is much cheaper than one per file
 
 use std::collections::HashMap;
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -20,14 +21,19 @@ use point::restore::{RestoreAction, RestoreError, RestoreRun, WriteLog, WriteRes
 use proto_types::BundleId;
 
 use super::DirectoryError;
+use super::journal::TreeReader;
 use super::plan::{ActionReason, TreePlan, TreePlanItem, writes_content};
 use super::tree::TargetTree;
+use super::written_digests::WrittenDigests;
+
+/// Number of items whose downloads are planned together. Each takes about 300 bytes of memory.
+const ITEMS_PER_FETCH: usize = 1 << 15;
 
 /// Applies the plan and returns the number of content bytes written.
 pub(super) async fn apply(
     point: &OpenedPoint,
     plan: &Arc<TreePlan>,
-    target: &Arc<TargetTree>,
+    (target, digests): (&Arc<TargetTree>, &Arc<WrittenDigests>),
     run: &RestoreRun<'_>,
 ) -> Result<u64, RestoreError> {
     let env = point.env();
@@ -36,6 +42,7 @@ pub(super) async fn apply(
         keyring: point.keyring().clone(),
         secrets: point.secrets().clone(),
         plan: plan.clone(),
+        digests: digests.clone(),
         leaders: hard_link_leaders(plan, point.manifest()),
         progress: run.progress.clone(),
         writes: run.writes.clone(),
@@ -46,16 +53,20 @@ pub(super) async fn apply(
     let (begun, shared) = (work.clone(), target.clone());
     env.blocking("create directories", move || {
         begun.make_directories(&shared)?;
+        let written = begun.plan.items.iter().filter(|it| writes_content(it));
+        let left = TreeReader::open(&shared.to)?.partial_files(written.map(|it| &it.path[..]))?;
+        left.keys().try_for_each(|path| shared.remove_partial_file(path))?;
         begun.write_small(&shared)
     })
     .await??;
-    let ranges = coalesce(work.blobs_to_fetch());
-    let (writing, shared) = (work.clone(), target.clone());
-    point
-        .for_each_blob(ranges, move |part: PieceDestination, bytes| {
+    for first in (0..plan.items.len()).step_by(ITEMS_PER_FETCH) {
+        let ranges = coalesce(work.blobs_to_fetch(first..first + ITEMS_PER_FETCH));
+        let (writing, shared) = (work.clone(), target.clone());
+        let write = move |part: PieceDestination, bytes: zeroize::Zeroizing<Vec<u8>>| {
             writing.write_part(&shared, &part, &bytes).map_err(RestoreError::from)
-        })
-        .await?;
+        };
+        point.for_each_blob(ranges, write).await?;
+    }
     let (rest, shared) = (work.clone(), target.clone());
     env.blocking("finish a restore", move || {
         rest.create_links(&shared)?;
@@ -78,8 +89,8 @@ fn check_secrets(point: &OpenedPoint, work: &TreeRestoreJob) -> Result<(), Point
     Ok(())
 }
 
-/// Chooses the plan entry to write for each group of hard links. The other entries become links to
-/// it.
+/// Chooses the plan entry for each group of hard links that the others become links to: the first
+/// that has the right content already, or else the first.
 fn hard_link_leaders(plan: &TreePlan, manifest: &Manifest) -> HashMap<(String, u64), usize> {
     let mut leaders = HashMap::new();
     for (at, planned) in plan.items.iter().enumerate() {
@@ -87,7 +98,10 @@ fn hard_link_leaders(plan: &TreePlan, manifest: &Manifest) -> HashMap<(String, u
         if let Some(group) = item.hard_link
             && !matches!(planned.action, RestoreAction::Skip | RestoreAction::Conflict)
         {
-            leaders.entry((item.key.source.clone(), group)).or_insert(at);
+            let leader = leaders.entry((item.key.source.clone(), group)).or_insert(at);
+            if writes_content(&plan.items[*leader]) && !writes_content(planned) {
+                *leader = at;
+            }
         }
     }
     leaders
@@ -98,6 +112,7 @@ struct TreeRestoreJob {
     keyring: Arc<Keyring>,
     secrets: Arc<KeyBundleSecrets>,
     plan: Arc<TreePlan>,
+    digests: Arc<WrittenDigests>,
     leaders: HashMap<(String, u64), usize>,
     progress: Arc<dyn Progress>,
     writes: WriteLog,
@@ -115,6 +130,8 @@ struct PartialFile {
 /// The destination of one piece.
 struct PieceDestination {
     file: Arc<PartialFile>,
+    /// The index of the piece in its item.
+    number: usize,
     offset: u64,
 }
 
@@ -132,7 +149,12 @@ impl TreeRestoreJob {
 
     /// Returns the files whose content must be written, with their plan indexes.
     fn files_to_write(&self) -> impl Iterator<Item = (usize, &Item)> {
-        (0..self.plan.items.len()).filter_map(|at| {
+        self.files_among(0..usize::MAX)
+    }
+
+    /// Like [`Self::files_to_write`], for a range of plan indexes.
+    fn files_among(&self, indexes: Range<usize>) -> impl Iterator<Item = (usize, &Item)> {
+        (indexes.start..indexes.end.min(self.plan.items.len())).filter_map(|at| {
             let (planned, item) = self.planned(at);
             let leads = self.leader(item).is_none_or(|leader| leader == at);
             (item.kind.is_bytes() && writes_content(planned) && leads).then_some((at, item))
@@ -225,10 +247,11 @@ impl TreeRestoreJob {
         Ok(())
     }
 
-    /// Returns the blobs to fetch, each with its destination.
-    fn blobs_to_fetch(&self) -> Vec<(BundleId, BlobRef, PieceDestination)> {
-        let mut wanted = Vec::new();
-        for (at, item) in self.files_to_write() {
+    /// Returns the blobs to fetch for a range of plan indexes, each with its destination.
+    fn blobs_to_fetch(&self, indexes: Range<usize>) -> Vec<(BundleId, BlobRef, PieceDestination)> {
+        let pieces = self.files_among(indexes.clone()).map(|(_, item)| item.content.len());
+        let mut wanted = Vec::with_capacity(pieces.sum());
+        for (at, item) in self.files_among(indexes) {
             let blobs = item.content.iter().filter(|p| p.config_blob().is_some()).count();
             let growing = Arc::new(PartialFile {
                 at,
@@ -236,9 +259,10 @@ impl TreeRestoreJob {
                 begun: Mutex::new(false),
             });
             let mut offset = 0;
-            for piece in &item.content {
+            for (number, piece) in item.content.iter().enumerate() {
                 if let Some((bundle, blob)) = piece.config_blob() {
-                    wanted.push((bundle, blob, PieceDestination { file: growing.clone(), offset }));
+                    let file = growing.clone();
+                    wanted.push((bundle, blob, PieceDestination { file, number, offset }));
                 }
                 offset += piece.plain_len();
             }
@@ -271,6 +295,7 @@ impl TreeRestoreJob {
             file
         };
         target.write(&file, path, part.offset, bytes)?;
+        self.digests.of(part.file.at)[part.number].get_or_init(|| blake3::hash(bytes));
         // The last piece to be written finishes the file.
         if part.file.pending.fetch_sub(1, Ordering::AcqRel) == 1 {
             return self.finish_file(target, &file, part.file.at, item.size);
@@ -309,8 +334,11 @@ impl TreeRestoreJob {
     /// Creates hard links and symbolic links, and updates files that only need their attributes
     /// set.
     fn create_links(&self, target: &TargetTree) -> Result<(), DirectoryError> {
-        for (at, planned) in self.plan.items.iter().enumerate() {
-            let item = &self.manifest.items[planned.index];
+        // Leaders come first, because a new link changes the file that the safety file describes.
+        let follows = |at: &usize| self.leader(self.planned(*at).1).is_some_and(|it| it != *at);
+        let all = 0..self.plan.items.len();
+        for at in all.clone().filter(|at| !follows(at)).chain(all.filter(follows)) {
+            let (planned, item) = self.planned(at);
             if planned.action == RestoreAction::Adjust && item.kind != ItemKind::Directory {
                 self.logged(&planned.path, || target.set_times(&planned.path, item))?;
             }

@@ -13,6 +13,7 @@ use super::error::ObserveError;
 pub(crate) use super::plan::ObservedState;
 use super::privileges::ProcessPrivileges;
 use super::write_records::{UnappliedAttributes, UnappliedByPath, VerifiedFiles};
+use super::written_digests::PieceDigest;
 use super::xattrs;
 use crate::safe_open::{ConfinedRoot, file_in, split};
 use crate::{FileStat, StatTimestamp, attributes_of, stat};
@@ -31,6 +32,8 @@ pub(crate) struct TargetObserver<'k> {
     unapplied_by_path: UnappliedByPath,
     /// Files that were verified while they were still readable.
     read_back: VerifiedFiles,
+    /// The digests with which the next item was written, if it was.
+    pub(crate) written: &'k [PieceDigest],
 }
 
 impl<'k> TargetObserver<'k> {
@@ -53,6 +56,7 @@ impl<'k> TargetObserver<'k> {
             linked: HashMap::new(),
             unapplied_by_path: UnappliedByPath::new(),
             read_back: VerifiedFiles::new(),
+            written: &[],
         })
     }
 
@@ -168,16 +172,21 @@ impl<'k> TargetObserver<'k> {
         };
         let mode = found.mode == item.mode;
         let attributes = match &file {
-            Some(file) if !content_equals(file, item, self.keyring)? => {
+            Some(file) if !content_equals(file, item, self.keyring, self.written)? => {
                 return Ok(ObservedState::Content);
             }
             Some(file) => self.attributes_equal(item, mode, found, file, unapplied)?,
             None => mode && self.owner_equals(item, found, unapplied),
         };
-        Ok(if linked && attributes {
-            compare_times(item, found, unapplied)
+        let state = match linked && attributes {
+            true => compare_times(item, found, unapplied),
+            false => ObservedState::Attributes,
+        };
+        let is_shared = item.hard_link.is_none() && found.links > 1;
+        Ok(if is_shared && state != ObservedState::Same {
+            ObservedState::HardLinked
         } else {
-            ObservedState::Attributes
+            state
         })
     }
 
@@ -342,16 +351,18 @@ fn is_empty(fd: &OwnedFd) -> Result<bool, ObserveError> {
     Ok(true)
 }
 
-/// Compares a file's content with the item by blob ID. The lengths must already be equal.
+/// Compares a file's content with the item, by the `written` digests or else by blob ID. The lengths
+/// must already be equal.
 pub(crate) fn content_equals(
     file: &std::fs::File,
     item: &Item,
     keyring: &Keyring,
+    written: &[PieceDigest],
 ) -> Result<bool, ObserveError> {
     use std::os::unix::fs::FileExt;
     let mut offset = 0;
     let mut buffer = zeroize::Zeroizing::new(Vec::new());
-    for piece in &item.content {
+    for (number, piece) in item.content.iter().enumerate() {
         let mut left = piece.plain_len();
         let end = offset + left;
         while left > 0 {
@@ -369,7 +380,10 @@ pub(crate) fn content_equals(
                 Err(error) => return Err(error.into()),
             }
             let equal = match piece {
-                Piece::Blob { id, .. } => keyring.blob_id(&buffer) == *id,
+                Piece::Blob { id, .. } => match written.get(number).and_then(PieceDigest::get) {
+                    Some(digest) => blake3::hash(&buffer) == *digest,
+                    None => keyring.blob_id(&buffer) == *id,
+                },
                 Piece::Hole { .. } => buffer.iter().all(|byte| *byte == 0),
             };
             if !equal {

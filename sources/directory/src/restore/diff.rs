@@ -146,6 +146,7 @@ fn describe(
         }
         ActionReason::ContentDiffers => changes.push("content differs".to_owned()),
         ActionReason::OtherKind
+        | ActionReason::HardLinked
         | ActionReason::DirectoryInTheWay
         | ActionReason::ParentInTheWay
         | ActionReason::Unreadable => {

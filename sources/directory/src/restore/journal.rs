@@ -1,7 +1,7 @@
 //! Records the changes of a directory restore for `undo`. The overwritten files stay in the safety
 //! file, and are not copied.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
 use super::plan::TreePlan;
-use super::tree::full_path;
+use super::tree::{TEMPORARY_PREFIX, full_path, temporary_suffix};
 use super::{DirectoryError, DirectoryRestore};
 use crate::safe_open::{ConfinedRoot, split};
 
@@ -27,10 +27,11 @@ pub(super) struct TreeChanges {
     pub(super) to: PathBuf,
     /// The number of the target's ancestors that did not exist.
     pub(super) created_ancestors: usize,
-    /// The created and overwritten entries, sorted by path.
-    pub(super) entries: Vec<EntryChange>,
     /// The previous state of the existing directories whose entries or attributes change.
     pub(super) directories: Vec<DirectoryChange>,
+    /// The created and overwritten entries, sorted by path. It must be the last field, because its
+    /// elements are appended to the JSON text of the others.
+    pub(super) entries: Vec<EntryChange>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -177,93 +178,144 @@ impl TreeReader {
         }
         Some(children)
     }
-}
 
-impl TreeChanges {
-    /// Inspects the target before the first write. Blocking.
-    fn find(to: &Path, plan: &TreePlan, manifest: &Manifest) -> Result<Self, DirectoryError> {
-        let to = std::fs::canonicalize(to).or_else(|_| std::path::absolute(to));
-        let to = to.map_err(|source| DirectoryError::Observe { path: ".".into(), source })?;
-        let reader = TreeReader::open(&to)?;
-        let mut entries = BTreeMap::new();
-        let mut adjusted = BTreeMap::new();
-        for planned in &plan.items {
-            let written = EntryState::of(&manifest.items[planned.index]);
-            if planned.action.writes() {
-                let existed = planned.action == RestoreAction::Overwrite;
-                entries.insert(&planned.path[..], (existed, written));
-            } else if planned.action == RestoreAction::Adjust {
-                adjusted.insert(&planned.path[..], written.mode);
+    /// Finds the partial files that a killed restore or undo left for these entries.
+    pub(super) fn partial_files<'p>(
+        &self,
+        entries: impl Iterator<Item = &'p [u8]> + Clone,
+    ) -> Result<BTreeMap<Vec<u8>, EntryState>, DirectoryError> {
+        let mut parents = BTreeSet::new();
+        parents.extend(entries.clone().map(|path| split(path).0));
+        let children = parents.into_iter().filter_map(|parent| self.children(parent)).flatten();
+        let candidates: Vec<Vec<u8>> = children
+            .filter(|path| split(path).1.starts_with(TEMPORARY_PREFIX.as_bytes()))
+            .collect();
+        let entries = entries.filter(|_| !candidates.is_empty());
+        let suffixes: HashSet<String> = entries.map(temporary_suffix).collect();
+        let mut partial = BTreeMap::new();
+        for path in candidates {
+            let name = String::from_utf8_lossy(&split(&path).1[TEMPORARY_PREFIX.len()..]);
+            if name.split_once('-').is_some_and(|(_, end)| suffixes.contains(end))
+                && let Some(found) = self.state(&path)?.filter(|it| it.kind != EntryKind::Directory)
+            {
+                partial.insert(path, found);
             }
         }
-        let mut ancestors = BTreeSet::new();
-        for mut path in entries.keys().copied() {
+        Ok(partial)
+    }
+}
+
+/// An element of [`TreeChanges::entries`], in a form that is small enough for a million of them.
+pub(super) enum JournaledEntry {
+    /// The index of an item in the plan.
+    Planned(usize),
+    /// The path of a directory that the restore creates although the plan does not write it.
+    Ancestor(Box<[u8]>),
+}
+
+impl JournaledEntry {
+    fn path<'a>(&'a self, plan: &'a TreePlan) -> &'a [u8] {
+        match self {
+            Self::Planned(at) => &plan.items[*at].path,
+            Self::Ancestor(path) => path,
+        }
+    }
+}
+
+/// Inspects the target before the first write, and returns the entries separately. Blocking.
+fn find_changes(
+    to: &Path,
+    plan: &TreePlan,
+    manifest: &Manifest,
+) -> Result<(TreeChanges, Vec<JournaledEntry>), RestoreError> {
+    let to = std::fs::canonicalize(to).or_else(|_| std::path::absolute(to));
+    let to = to.map_err(|source| DirectoryError::Observe { path: ".".into(), source })?;
+    let reader = TreeReader::open(&to)?;
+    let mut entries = Vec::with_capacity(plan.items.len());
+    let (mut adjusted, mut ancestors) = (BTreeMap::new(), BTreeSet::new());
+    for (at, planned) in plan.items.iter().enumerate() {
+        let mut path = &planned.path[..];
+        if planned.action.writes() {
+            entries.push(JournaledEntry::Planned(at));
             while !path.is_empty() && ancestors.insert(split(path).0) {
                 path = split(path).0;
             }
+        } else if planned.action == RestoreAction::Adjust {
+            adjusted.insert(path, manifest.items[planned.index].mode);
         }
-        ancestors.extend(adjusted.keys().copied());
-        let mut directories = Vec::new();
-        for path in ancestors {
-            match reader.state(path)? {
-                Some(previous) if previous.kind == EntryKind::Directory => {
-                    let adjusted_mode = adjusted.get(path).copied();
-                    directories.push(DirectoryChange {
-                        path: path.to_vec(),
-                        previous,
-                        adjusted_mode,
-                    });
-                }
-                Some(_) => {}
-                // The restore also creates the directories that the backup does not list.
-                None => {
-                    entries.entry(path).or_insert_with(|| (false, EntryState::default()));
-                }
+    }
+    ancestors.extend(adjusted.keys().copied());
+    let mut directories = Vec::new();
+    for path in ancestors {
+        match reader.state(path)? {
+            Some(previous) if previous.kind == EntryKind::Directory => {
+                let adjusted_mode = adjusted.get(path).copied();
+                directories.push(DirectoryChange { path: path.to_vec(), previous, adjusted_mode });
             }
+            Some(_) => {}
+            None => entries.push(JournaledEntry::Ancestor(path.into())),
         }
-        let entries = entries
-            .into_iter()
-            .map(|(path, (existed, written))| EntryChange { path: path.to_vec(), existed, written })
-            .collect();
-        let created_ancestors = to.ancestors().skip(1).take_while(|it| !it.exists()).count();
-        Ok(Self { to, created_ancestors, entries, directories })
     }
-
-    /// Hashes the files that are as the restore wrote them. Blocking.
-    fn digests(&self) -> Result<FileDigests, DirectoryError> {
-        let reader = TreeReader::open(&self.to)?;
-        let digest = |(index, entry): (usize, &EntryChange)| {
-            let (found, written) = (reader.state(&entry.path).ok()??, &entry.written);
-            let is_written = (found.kind, found.size) == (EntryKind::File, written.size)
-                && found.modified.0.abs_diff(written.modified.0) <= TIME_STEP_SECONDS;
-            Some((index, is_written.then(|| reader.digest(&entry.path))??))
-        };
-        Ok(self.entries.iter().enumerate().filter_map(digest).collect())
-    }
+    // The sort is stable, so a directory that the plan writes keeps its planned entry.
+    entries.sort_by(|a, b| a.path(plan).cmp(b.path(plan)));
+    entries.dedup_by(|a, b| a.path(plan) == b.path(plan));
+    let created_ancestors = to.ancestors().skip(1).take_while(|it| !it.exists()).count();
+    Ok((TreeChanges { to, created_ancestors, directories, entries: Vec::new() }, entries))
 }
 
 impl DirectoryRestore<'_> {
     pub(super) async fn record_plan(&self) -> Result<JournalRecord, RestoreError> {
         let (to, plan) = (self.to.clone(), self.plan.clone());
         let manifest = self.point.manifest().clone();
-        let find = move || TreeChanges::find(&to, &plan, &manifest);
-        let changes = self.point.env().blocking("record a restore", find).await??;
-        let needs_safety_file = self.plan.totals.overwrite > 0;
-        let destination = Some(changes.to.to_string_lossy().into_owned());
-        let mut record =
-            JournalRecord { needs_safety_file, destination, ..JournalRecord::default() };
-        record.set_index(&changes)?;
-        self.recorded.get_or_init(|| Arc::new(changes));
-        Ok(record)
+        let find = move || find_changes(&to, &plan, &manifest);
+        let (changes, entries) = self.point.env().blocking("record a restore", find).await??;
+        let entries = self.recorded.get_or_init(|| Arc::new(entries)).clone();
+        let (plan, manifest) = (self.plan.clone(), self.point.manifest().clone());
+        let elements = (0..entries.len()).map(move |index| {
+            let (existed, written) = match entries[index] {
+                JournaledEntry::Planned(at) => (
+                    plan.items[at].action == RestoreAction::Overwrite,
+                    EntryState::of(&manifest.items[plan.items[at].index]),
+                ),
+                JournaledEntry::Ancestor(_) => Default::default(),
+            };
+            let path = entries[index].path(&plan).to_vec();
+            serde_json::to_string(&EntryChange { path, existed, written })
+        });
+        let close = "]}";
+        let open = serde_json::to_string(&changes).map(|it| it.trim_end_matches(close).to_owned());
+        Ok(JournalRecord {
+            needs_safety_file: self.plan.totals.overwrite > 0,
+            destination: Some(changes.to.to_string_lossy().into_owned()),
+            ..JournalRecord::of_index_text((open, close), elements)
+        })
     }
 
+    /// Records the digest of each file that is as the restore wrote it.
     pub(super) async fn record_result(&self) -> Result<Option<JournalRecord>, RestoreError> {
-        let Some(changes) = self.recorded.get().cloned() else { return Ok(None) };
-        let hash = move || changes.digests();
-        let digests = self.point.env().blocking("record a restore", hash).await??;
-        let mut record = JournalRecord::default();
-        record.set_index(&digests)?;
-        Ok(Some(record))
+        let Some(entries) = self.recorded.get().cloned() else { return Ok(None) };
+        let (to, plan, digests) = (self.to.clone(), self.plan.clone(), self.digests.clone());
+        let manifest = self.point.manifest().clone();
+        let open = move || TreeReader::open(&to);
+        let reader = self.point.env().blocking("record a restore", open).await??;
+        let digest = move |at: usize| {
+            let (path, item) = (&plan.items[at].path, &manifest.items[plan.items[at].index]);
+            item.kind.is_bytes().then_some(())?;
+            if let [only] = digests.of(at)
+                && let Some(digest) = only.get()
+            {
+                return Some(digest.to_string());
+            }
+            let found = reader.state(path).ok()??;
+            let is_written = (found.kind, found.size) == (EntryKind::File, item.size)
+                && found.modified.0.abs_diff(item.modified.seconds) <= TIME_STEP_SECONDS;
+            is_written.then(|| reader.digest(path))?
+        };
+        let elements = (0..entries.len()).filter_map(move |index| match entries[index] {
+            JournaledEntry::Planned(at) => Some(Ok(format!(r#""{index}":"{}""#, digest(at)?))),
+            JournaledEntry::Ancestor(_) => None,
+        });
+        Ok(Some(JournalRecord::of_index_text((Ok("{".to_owned()), "}"), elements)))
     }
 }
 

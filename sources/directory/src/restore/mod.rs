@@ -19,13 +19,15 @@ mod tree;
 mod undo;
 mod undo_plan;
 mod write_records;
+mod written_digests;
 mod xattrs;
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
+use std::panic::resume_unwind;
 use std::path::PathBuf;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use bundle::{Item, ItemKind, Manifest};
 
@@ -39,6 +41,7 @@ use point::restore::{
     ReviewedState, SafetyCopy, TargetFit, TargetReport, TargetRestore,
 };
 use point::text::escape;
+use proto_types::lock;
 pub use undo::plan_undo;
 
 use compare::{ObservedState, TargetObserver};
@@ -47,6 +50,10 @@ use plan::{ActionReason, TreePlan, TreePlanItem};
 use privileges::ProcessPrivileges;
 use tree::{TargetTree, full_path};
 use write_records::{UnappliedByPath, VerifiedFiles};
+use written_digests::WrittenDigests;
+
+/// With more items, a second thread compares half of them.
+const ITEMS_PER_THREAD_MIN: usize = 1000;
 
 /// A directory to restore into. It is created if it does not exist. If the backup has several
 /// sources, each gets its own subdirectory, unless only one of them is restored here.
@@ -144,6 +151,7 @@ impl DirectoryTarget {
             plan: Arc::new(planned.await??),
             locked: None,
             written: None,
+            digests: Arc::default(),
             bytes_written: 0,
             recorded: OnceLock::new(),
             warnings: Vec::new(),
@@ -181,9 +189,10 @@ pub struct DirectoryRestore<'p> {
     locked: Option<TargetTree>,
     /// The target tree, once everything has been written.
     written: Option<Arc<TargetTree>>,
+    digests: Arc<WrittenDigests>,
     bytes_written: u64,
     /// The changes in the journal, once they are recorded.
-    recorded: OnceLock<Arc<journal::TreeChanges>>,
+    recorded: OnceLock<Arc<Vec<journal::JournaledEntry>>>,
     /// Warnings to show with the plan.
     pub warnings: Vec<String>,
     /// The selected items that the caller omitted because they were being deleted.
@@ -235,7 +244,9 @@ impl DirectoryRestore<'_> {
         };
         // On failure, dropping the tree removes partially written files.
         let tree = Arc::new(tree);
-        self.bytes_written = apply::apply(self.point, &self.plan, &tree, run).await?;
+        self.digests = Arc::new(WrittenDigests::new(&self.plan, self.point.manifest()));
+        self.bytes_written =
+            apply::apply(self.point, &self.plan, (&tree, &self.digests), run).await?;
         self.written = Some(tree);
         Ok(())
     }
@@ -263,33 +274,53 @@ impl DirectoryRestore<'_> {
     ) -> Result<TargetReport, RestoreError> {
         let (manifest, keyring) = (self.point.manifest().clone(), self.point.keyring().clone());
         let (plan, to, shown) = (self.plan.clone(), self.to.clone(), run.progress.clone());
-        let privileges = ProcessPrivileges::of_this_process();
+        let (privileges, digests) = (ProcessPrivileges::of_this_process(), self.digests.clone());
         let mut report = report::initial_report(&unapplied_by_path, privileges.owners);
         let compared = self.point.env().blocking("compare", move || {
             let failed = |path: &[u8], source| DirectoryError::Observe {
                 path: full_path(&to, path),
                 source,
             };
-            let mut observer = TargetObserver::new(&to, &keyring, privileges)
-                .map_err(|e| failed(b"", e.source))?;
-            observer = observer.ignoring_unapplied(unapplied_by_path).trusting_read_back(read_back);
-            let mut event = ProgressEvent {
+            let event = Mutex::new(ProgressEvent {
                 bytes_total: plan.items.iter().map(|item| item.bytes).sum(),
                 ..ProgressEvent::begin(Phase::Comparing)
-            };
-            let mut unequal = Vec::new();
-            for planned in plan.items.iter().filter(|item| item.action != RestoreAction::Skip) {
-                let observed = observer
-                    .observe(&planned.path, &manifest.items[planned.index])
-                    .map_err(|error| failed(&planned.path, error.source))?;
-                event.items += 1;
-                event.bytes_done += planned.bytes;
-                if let Some(what) = difference(observed, planned.parent_only) {
-                    unequal.push(report::unequal(&planned.path, what));
+            });
+            let compare = |(first, items): (usize, &[TreePlanItem])| {
+                let mut observer = TargetObserver::new(&to, &keyring, privileges)
+                    .map_err(|e| failed(b"", e.source))?
+                    .ignoring_unapplied(unapplied_by_path.clone())
+                    .trusting_read_back(read_back.clone());
+                let mut unequal = Vec::new();
+                let items = items.iter().zip(first..);
+                for (planned, at) in items.filter(|(it, _)| it.action != RestoreAction::Skip) {
+                    observer.written = digests.of(at);
+                    let observed = observer
+                        .observe(&planned.path, &manifest.items[planned.index])
+                        .map_err(|error| failed(&planned.path, error.source))?;
+                    let what = difference(observed, planned.parent_only);
+                    unequal.extend(what.map(|what| report::unequal(&planned.path, what)));
+                    let mut event = lock(&event);
+                    event.items += 1;
+                    event.bytes_done += planned.bytes;
+                    shown.on(*event);
                 }
-                shown.on(event);
-            }
-            Ok::<_, DirectoryError>((event.items, unequal))
+                Ok::<_, DirectoryError>(unequal)
+            };
+            // One observer must see all names of a hard-linked file.
+            let has_links = manifest.items.iter().any(|item| item.hard_link.is_some());
+            let half = (plan.items.len() / 2).max(ITEMS_PER_THREAD_MIN);
+            let split = if has_links { plan.items.len() } else { half.min(plan.items.len()) };
+            let (first, second) = plan.items.split_at(split);
+            let unequal = std::thread::scope(|scope| {
+                let other = (!second.is_empty()).then(|| scope.spawn(|| compare((split, second))));
+                let mut unequal = compare((0, first))?;
+                if let Some(other) = other {
+                    unequal.extend(other.join().unwrap_or_else(|it| resume_unwind(it))?);
+                }
+                Ok::<_, DirectoryError>(unequal)
+            })?;
+            let compared = lock(&event).items;
+            Ok::<_, DirectoryError>((compared, unequal))
         });
         (report.compared, report.items) = compared.await??;
         report.bytes_written = self.bytes_written;
@@ -309,7 +340,9 @@ const fn difference(observed: ObservedState, parent_only: bool) -> Option<&'stat
         }
         ObservedState::Absent => Some("missing"),
         ObservedState::Content => Some("content differs"),
-        ObservedState::Attributes | ObservedState::EmptyTarget => Some("attributes differ"),
+        ObservedState::Attributes | ObservedState::HardLinked | ObservedState::EmptyTarget => {
+            Some("attributes differ")
+        }
         ObservedState::Times | ObservedState::RoundedTime => Some("timestamps differ"),
         ObservedState::Unreadable => Some("cannot be compared: no read permission"),
         ObservedState::Other | ObservedState::FullDirectory | ObservedState::Special => {

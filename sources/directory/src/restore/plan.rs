@@ -21,6 +21,8 @@ pub(crate) enum ActionReason {
     ContentDiffers,
     /// The mode, owner, timestamp, hard links or extended attributes differ.
     AttributesDiffer,
+    /// The attributes differ, and setting them would also change another name of the file.
+    HardLinked,
     /// The existing entry has a different file type.
     OtherKind,
     /// A non-empty directory exists at the item's path. It is never removed.
@@ -39,6 +41,7 @@ impl ActionReason {
             Self::Equal => "equal",
             Self::ContentDiffers => "content-differs",
             Self::AttributesDiffer => "attributes-differ",
+            Self::HardLinked => "hard-linked",
             Self::OtherKind => "other-kind",
             Self::DirectoryInTheWay => "directory-in-the-way",
             Self::ParentInTheWay => "parent-in-the-way",
@@ -53,6 +56,7 @@ impl ActionReason {
             Self::Equal => "matches the backup",
             Self::ContentDiffers => "content differs",
             Self::AttributesDiffer => "attributes differ",
+            Self::HardLinked => "attributes differ, and it is now a hard link",
             Self::OtherKind => "file type differs",
             Self::DirectoryInTheWay => "a non-empty directory exists at this path",
             Self::ParentInTheWay => "its parent is not a directory",
@@ -71,6 +75,8 @@ pub(crate) enum ObservedState {
     Content,
     /// The content matches, but the mode, owner, hard link or extended attributes differ.
     Attributes,
+    /// Like `Attributes`, for a file that has other names although the item has none.
+    HardLinked,
     /// A directory whose timestamps differ, as they do after any entry is created in it.
     Times,
     /// The entry matches, except that a coarse file system has rounded its modification time.
@@ -195,7 +201,7 @@ pub(crate) fn select_items(
         is_included && !exclude.matches_item(path, kind) && !own.exclude.matches_item(within, kind)
     };
     let mut parents = BTreeSet::new();
-    let mut chosen = BTreeMap::new();
+    let (mut chosen, mut has_named) = (vec![false; manifest.items.len()], false);
     for (path, (index, _)) in &kinds {
         let mut above = &path[..];
         while !above.is_empty() {
@@ -212,7 +218,8 @@ pub(crate) fn select_items(
             false => is_chosen(path, *index),
         };
         if is_taken && places.is_none_or(|places| places.contains(index)) {
-            chosen.insert(path, *index);
+            chosen[*index] = true;
+            has_named |= !path.is_empty();
             let mut above = &path[..];
             while !above.is_empty() {
                 above = split(above).0;
@@ -223,22 +230,21 @@ pub(crate) fn select_items(
         }
     }
     let is_less = !kinds.keys().all(|path| path.is_empty());
-    if chosen.keys().all(|path| path.is_empty())
-        && (is_less || chosen.is_empty() != kinds.is_empty())
-    {
+    if !has_named && (is_less || chosen.contains(&true) == kinds.is_empty()) {
         return Err(RestoreError::NothingMatches);
     }
-    Ok(kinds
-        .iter()
-        .filter_map(|(path, (index, _))| {
-            let parent_only = !chosen.contains_key(path);
-            (!parent_only || parents.contains(&path[..])).then(|| SelectedItem {
-                index: *index,
-                path: path.clone(),
-                parent_only,
-            })
+    let parents =
+        HashSet::<usize>::from_iter(parents.iter().filter_map(|it| Some(kinds.get(*it)?.0)));
+    let mut selected = Vec::with_capacity(kinds.len());
+    selected.extend(kinds.into_iter().filter_map(|(path, (index, _))| {
+        let parent_only = !chosen[index];
+        (!parent_only || parents.contains(&index)).then_some(SelectedItem {
+            index,
+            path,
+            parent_only,
         })
-        .collect())
+    }));
+    Ok(selected)
 }
 
 /// Strips the source's directory prefix, so that its items are restored directly into the target.
@@ -315,6 +321,7 @@ pub(crate) fn decide(
         // This includes a non-empty target root. Its permissions change only on request, after they
         // are saved in the safety file.
         ObservedState::Attributes => differs(ActionReason::AttributesDiffer),
+        ObservedState::HardLinked => differs(ActionReason::HardLinked),
         ObservedState::Content => differs(ActionReason::ContentDiffers),
         ObservedState::Other => differs(ActionReason::OtherKind),
         ObservedState::FullDirectory => forbid_overwrite(differs(ActionReason::DirectoryInTheWay)),

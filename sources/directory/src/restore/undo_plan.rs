@@ -1,14 +1,12 @@
 //! Compares a directory with the journal of a restore, and decides how to undo each entry.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::BTreeMap;
 
 use point::restore::{ConflictPolicy, RestoreAction, UndoAction, UndoItem, UndoItemState};
 
 use super::DirectoryError;
 use super::journal::{EntryChange, EntryKind, EntryState, FileDigests, TreeChanges, TreeReader};
 use super::plan::{ActionReason, TreePlan};
-use super::tree::{TEMPORARY_PREFIX, temporary_suffix};
-use crate::safe_open::split;
 
 /// An entry with its planned action.
 pub(super) struct PlannedEntry {
@@ -30,7 +28,12 @@ pub(super) fn plan(
     policy: ConflictPolicy,
 ) -> Result<TreeUndoPlan, DirectoryError> {
     let reader = TreeReader::open(&changes.to)?;
-    let mut plan = temporary_files(&reader, changes)?;
+    let mut plan = TreeUndoPlan::new();
+    for (path, found) in reader.partial_files(changes.entries.iter().map(|it| &it.path[..]))? {
+        let reason = "it is a partial file from an interrupted run".to_owned();
+        let item = UndoItem::new(shown(&path), UndoAction::Delete, reason);
+        plan.insert(path, PlannedEntry { item, found: Some(found), is_changed: false });
+    }
     // In reverse order, the entries of a directory are decided before the directory.
     for (index, entry) in changes.entries.iter().enumerate().rev() {
         let path = &entry.path;
@@ -123,32 +126,9 @@ fn shown(path: &[u8]) -> String {
     if path.is_empty() { ".".to_owned() } else { String::from_utf8_lossy(path).into_owned() }
 }
 
-/// Plans the deletion of the partial files that a killed restore or undo left for these entries.
-fn temporary_files(
-    reader: &TreeReader,
-    changes: &TreeChanges,
-) -> Result<TreeUndoPlan, DirectoryError> {
-    let parents: BTreeSet<&[u8]> = changes.entries.iter().map(|it| split(&it.path).0).collect();
-    let children = parents.into_iter().filter_map(|parent| reader.children(parent)).flatten();
-    let candidates: Vec<Vec<u8>> =
-        children.filter(|path| split(path).1.starts_with(TEMPORARY_PREFIX.as_bytes())).collect();
-    let entries = changes.entries.iter().filter(|_| !candidates.is_empty());
-    let suffixes: HashSet<String> = entries.map(|it| temporary_suffix(&it.path)).collect();
-    let mut plan = TreeUndoPlan::new();
-    for path in candidates {
-        let name = shown(&path);
-        let found = reader.state(&path)?.filter(|found| found.kind != EntryKind::Directory);
-        if found.is_some() && name.rsplit('-').next().is_some_and(|end| suffixes.contains(end)) {
-            let reason = "it is a partial file from an interrupted run".to_owned();
-            let item = UndoItem::new(name, UndoAction::Delete, reason);
-            plan.insert(path, PlannedEntry { item, found, is_changed: false });
-        }
-    }
-    Ok(plan)
-}
-
 #[cfg(test)]
 mod tests {
+    use super::super::tree::{TEMPORARY_PREFIX, temporary_suffix};
     use std::os::unix::fs::symlink;
 
     use super::*;

@@ -214,10 +214,27 @@ impl KubeApi {
         connection: &KubeConnection,
         by_hand: bool,
     ) -> Result<Self, ApiFailure> {
+        Self::create(connection, by_hand, None).await
+    }
+
+    /// Creates a client for an agent that sends every request as another user.
+    pub(crate) async fn impersonate(
+        connection: &KubeConnection,
+        user: &str,
+    ) -> Result<Self, ApiFailure> {
+        Self::create(connection, false, Some(user)).await
+    }
+
+    async fn create(
+        connection: &KubeConnection,
+        by_hand: bool,
+        user: Option<&str>,
+    ) -> Result<Self, ApiFailure> {
         let variable = |name: &str| std::env::var(name).ok();
         let config = |what: &str, problem| ApiFailure::Config { what: what.to_owned(), problem };
         let mut context_name = None;
-        let (config, name, proxy, what) = match kubeconfig::find(connection, by_hand, variable)? {
+        let (mut config, name, proxy, what) = match kubeconfig::find(connection, by_hand, variable)?
+        {
             KubeconfigLocation::Files(files) => {
                 let (mut file, what) = kubeconfig::read(&files)?;
                 let is_asked = by_hand && std::io::stdin().is_terminal();
@@ -245,6 +262,10 @@ impl KubeApi {
                 (read, "in-cluster".to_owned(), None, what)
             }
         };
+        if let Some(user) = user {
+            config.auth_info.impersonate = Some(user.to_owned());
+            config.auth_info.impersonate_groups = None;
+        }
         let server = config.cluster_url.clone();
         let ca = config.root_cert.as_ref().and_then(|certificates| certificates.first());
         let ca_fingerprint = ca.map(|der| hex::encode(proto_types::Sha256::digest(der)));

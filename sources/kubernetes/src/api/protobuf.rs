@@ -168,8 +168,7 @@ pub(crate) fn refusal(answer: &[u8]) -> Result<(String, String, u32)> {
     Ok((message, reason, after))
 }
 
-/// Decodes an object to JSON, omitting most server-set fields such as the UID, versions and
-/// timestamps.
+/// Decodes an object to JSON, omitting most server-set fields such as the UID and versions.
 pub(crate) fn object(schema: ProtobufSchema, message: &[u8]) -> Result<Value> {
     let mut object = Map::new();
     let (mut data, mut binary) = (Map::new(), Map::new());
@@ -202,11 +201,14 @@ fn metadata(message: &[u8]) -> Result<Value> {
             (1, field) => put(&mut metadata, "name", field)?,
             (2, field) => put(&mut metadata, "generateName", field)?,
             (3, field) => put(&mut metadata, "namespace", field)?,
+            (8, field) => {
+                metadata.insert("creationTimestamp".to_owned(), time(field.bytes()?)?);
+            }
             (9, field) => {
                 metadata.insert("deletionTimestamp".to_owned(), time(field.bytes()?)?);
             }
-            // Normalization drops `selfLink`, `uid`, `resourceVersion`, `generation`,
-            // `creationTimestamp` and `deletionGracePeriodSeconds`.
+            // Normalization drops `selfLink`, `uid`, `resourceVersion`, `generation` and
+            // `deletionGracePeriodSeconds`.
             (4..=10, _) => {}
             (17, field) => managers.push(field.bytes()?),
             (11, field) => entry(&mut labels, field, text)?,
@@ -399,6 +401,7 @@ mod tests {
         let expected = json!({"name": "n", "namespace": "shop", "labels": {"app": "web"},
             "ownerReferences": [{"apiVersion": "e/v1", "kind": "App", "name": "a", "uid": "u",
                 "controller": true}],
+            "creationTimestamp": "1970-01-01T00:00:01Z",
             "deletionTimestamp": "2026-12-24T14:33:30Z", "finalizers": ["kept"]});
         let secret = [
             metadata.clone(),

@@ -23,6 +23,9 @@ const TRIES_MAX: usize = 8;
 /// nor restored as objects, because that would clone the agent or overwrite a newer key.
 pub(crate) const AGENT_SECRET_LABEL: &str = "strongroom.internal/agent-secret";
 
+/// The entry of an agent's identity Secret in which an admin can deliver an enrollment token.
+pub const TOKEN_ENTRY: &str = "token";
+
 /// Returns whether an object is a Secret with [`AGENT_SECRET_LABEL`].
 pub(crate) fn is_agent_secret(kind: &KindName, object: &Value) -> bool {
     kind.is("", "Secret") && object["metadata"]["labels"][AGENT_SECRET_LABEL].is_string()

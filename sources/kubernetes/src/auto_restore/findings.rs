@@ -154,7 +154,7 @@ pub(crate) fn given_up(
     let mut finding = raise_as(&kinds::CONTROLLER_RESTORED, Severity::Critical, subject, message);
     finding.remedy =
         "restore the missing objects from that backup with `strongroom restore --cluster NAME \
-         --point NUMBER --to-kubernetes`, then run `strongroom finding clear`"
+         --backup NUMBER --to-kubernetes`, then run `strongroom finding clear`"
             .to_owned();
     with_command(flag, Some(from), finding)
 }

@@ -458,6 +458,8 @@ pub(crate) fn backup_content(
     let of_storage = volume_snapshot::status_to_back_up(&kind.name, &object);
     let essential = crate::objects::operator_rules::essential_status(&kind.name, &object);
     let all_managers = managed_fields::take(&mut object).unwrap_or_default();
+    let created = object["metadata"]["creationTimestamp"].as_str();
+    let created = created.and_then(|it| it.parse().ok()).map(jiff::Timestamp::as_second);
     normalize::normalize(&kind.name, &mut object, keeps_status);
     if let Some(status) = essential.filter(|_| !keeps_status) {
         object["status"] = status;
@@ -465,7 +467,9 @@ pub(crate) fn backup_content(
     managed_fields::put(&mut object, managers);
     terminating::set_deletion_timestamp(&mut object, since);
     volume_snapshot::insert_status(&mut object, of_storage);
-    ObjectContent::new(object, all_managers)
+    let mut content = ObjectContent::new(object, all_managers);
+    content.created = created;
+    content
 }
 
 /// Returns the distinct kinds in a sorted sequence of object paths.

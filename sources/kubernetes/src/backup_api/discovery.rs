@@ -1,4 +1,4 @@
-//! The discovery documents of a backup. Each kind is served in one version.
+//! The discovery documents of a backup.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,7 +38,8 @@ const COMPUTED_GROUPS: [&str; 3] =
 
 /// The discovery data of one served kind.
 pub(super) struct ServedResource {
-    pub(super) version: String,
+    /// The versions in which the objects are the same, except for `apiVersion`.
+    pub(super) versions: Vec<String>,
     pub(super) namespaced: bool,
     plural: String,
     short_names: Vec<String>,
@@ -49,7 +50,7 @@ impl ServedResource {
     /// Uses a backup's discovery data, and derives the names that it lacks from the kind.
     fn new(kind: &KindName, known: &ApiResource) -> Self {
         let mut resource = Self {
-            version: known.versions.first().map_or("v1", String::as_str).to_owned(),
+            versions: vec![known.versions.first().map_or("v1", String::as_str).to_owned()],
             namespaced: known.namespaced,
             plural: known.plural.clone(),
             short_names: known.short_names.clone(),
@@ -98,10 +99,16 @@ impl ServedResources {
         Self(resources)
     }
 
-    pub(super) fn set_version(&mut self, kind: &KindName, version: &str) {
-        if let Some(resource) = self.0.get_mut(kind) {
-            version.clone_into(&mut resource.version);
+    pub(super) fn set_versions(&mut self, kind: &KindName, versions: Vec<String>) {
+        if let Some(resource) = self.0.get_mut(kind).filter(|_| !versions.is_empty()) {
+            resource.versions = versions;
         }
+    }
+
+    /// Returns the name that the CRD of a served kind has.
+    pub(super) fn qualified_name(&self, kind: &KindName) -> String {
+        let plural = self.0.get(kind).map_or("", |it| &it.plural);
+        format!("{plural}.{}", kind.group).trim_end_matches('.').to_owned()
     }
 
     pub(super) fn find(&self, group: &str, plural: &str) -> Option<(&KindName, &ServedResource)> {
@@ -126,7 +133,7 @@ impl ServedResources {
     /// Returns the document at `/apis/GROUP`.
     pub(super) fn group(&self, name: &str) -> Option<Value> {
         let resources = self.0.iter().filter(|(kind, _)| kind.group == name);
-        let versions = resources.map(|(_, resource)| resource.version.as_str());
+        let versions = resources.flat_map(|(_, resource)| &resource.versions).map(String::as_str);
         let ranked: BTreeSet<_> =
             versions.map(|it| (it.contains("alpha"), it.contains("beta"), Reverse(it))).collect();
         let versions: Vec<Value> = ranked
@@ -140,8 +147,8 @@ impl ServedResources {
 
     /// Returns the document at `/api/VERSION` or `/apis/GROUP/VERSION`.
     pub(super) fn list(&self, group: &str, version: &str) -> Option<Value> {
-        let served =
-            self.0.iter().filter(|(kind, it)| kind.group == group && it.version == version);
+        let served = self.0.iter().filter(|(kind, _)| kind.group == group);
+        let served = served.filter(|(_, it)| it.versions.iter().any(|served| served == version));
         let resources: Vec<Value> = served
             .map(|(kind, it)| {
                 json!({"name": it.plural, "singularName": kind.kind.to_lowercase(),
@@ -162,7 +169,7 @@ pub(super) fn api_version(group: &str, version: &str) -> String {
 
 /// Returns the document at `/api`.
 pub(super) fn core_versions() -> Value {
-    json!({"kind": "APIVersions", "versions": ["v1"]})
+    json!({"kind": "APIVersions", "versions": ["v1"], "serverAddressByClientCIDRs": []})
 }
 
 /// Returns the document at `/version`. Helm and k9s need one even if the version is unknown.
@@ -170,5 +177,7 @@ pub(super) fn version(recorded: Option<&str>) -> Value {
     let version = recorded.unwrap_or("v0.0.0-unknown");
     let mut numbers = version.trim_start_matches('v').split('.');
     let (major, minor) = (numbers.next().unwrap_or("0"), numbers.next().unwrap_or("0"));
-    json!({"major": major, "minor": minor, "gitVersion": version})
+    // Generated clients require the fields that backups do not record.
+    json!({"major": major, "minor": minor, "gitVersion": version, "gitCommit": "",
+        "gitTreeState": "", "buildDate": "", "goVersion": "", "compiler": "", "platform": ""})
 }

@@ -1,8 +1,10 @@
-//! Builds the API of a backup from its manifest. It reads at most one object of each kind.
+//! Builds the API of a backup from its manifest. It reads at most one object and one CRD for
+//! each kind.
 
 use std::collections::BTreeSet;
 
 use bundle::{Item, ItemKey, ItemKind};
+use point::diff::field_managers::CreationTime;
 use point::history::HistoryReader;
 use point::history::item_comparison::is_key;
 use point::items::document::SecretDisplay;
@@ -32,25 +34,27 @@ impl BackupApi {
         if catalog.is_empty() {
             catalog.add_backup(point).await?;
         }
-        let mut entries = Vec::new();
+        let (mut entries, time) =
+            (Vec::new(), (info.committed_ms.as_millis() / 1000).cast_signed());
         for (index, item) in manifest.items.iter().enumerate() {
             if item.kind == ItemKind::Object
                 && item.key.source == source
                 && let Some(name) = ObjectName::parse(&item.key.path)
             {
                 let is_key = is_key(item) || other_keys.contains(&item.key);
-                entries.push(ObjectEntry { index, name, is_key });
+                let created = CreationTime::of(&item.field_managers, time);
+                entries.push(ObjectEntry { index, name, is_key, created });
             }
         }
         let backup = format!("{}@{}", info.cluster_name, info.sequence);
-        let mut api = Self::new(backup, catalog, entries, secrets);
+        let mut api = Self::new((backup, time), catalog, entries, secrets);
         let samples = api.version_samples();
-        let items: Vec<_> = samples.iter().map(|it| (info, &manifest.items[it.index])).collect();
+        let items: Vec<_> = samples.iter().map(|it| (info, &manifest.items[it.1])).collect();
         let contents = HistoryReader::of(point).contents(&items).await?;
-        for (sample, content) in samples.iter().zip(contents) {
+        for ((kind, _), content) in samples.iter().zip(contents) {
             // A damaged object is reported when it is requested.
             if let Ok(content) = content {
-                api.use_version_of(&sample.name.kind, &content);
+                api.use_versions_of(kind, &content);
             }
         }
         Ok(api)

@@ -6,6 +6,7 @@
 mod access_review;
 mod discovery;
 mod field_selector;
+mod gaps;
 mod load;
 mod objects;
 mod response;
@@ -16,6 +17,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 use percent_encoding::percent_decode_str;
+use point::diff::field_managers::CreationTime;
 use point::items::document::SecretDisplay;
 use proto::serving::loopback::{HttpRequest, HttpResponse};
 use serde_json::Value;
@@ -25,7 +27,15 @@ pub use self::load::object_sources;
 pub use self::objects::ObjectRequest;
 pub use self::response::{kubeconfig, read_failure};
 use self::response::{not_found, status};
+use crate::objects::json_fields::elements;
 use crate::{KindCatalog, KindName, ObjectName};
+
+const CRD: &str = "CustomResourceDefinition";
+const IMPERSONATION_REFUSAL: &str = "a backup cannot tell what another user was allowed to do, \
+    because it has no authorizer and lacks the default roles. Remove --as, and read the RoleBindings \
+    and ClusterRoleBindings instead";
+const DRY_RUN_REFUSAL: &str = "a backup supports only the dry runs of a client-side comparison. \
+    Run `kubectl diff -f FILE` without --server-side and --prune";
 
 /// An object in the backup's manifest.
 #[derive(Debug, Clone)]
@@ -35,12 +45,15 @@ struct ObjectEntry {
     name: ObjectName,
     /// Whether it is stored as a key, so that any field may be secret.
     is_key: bool,
+    created: CreationTime,
 }
 
 /// The read-only API of one Kubernetes source in one backup.
 pub struct BackupApi {
     /// The backup's ID, for messages.
     backup: String,
+    /// The backup's time in Unix seconds.
+    time: i64,
     resources: ServedResources,
     /// In the order of their paths, as an API server lists them.
     objects: BTreeMap<KindName, Vec<ObjectEntry>>,
@@ -57,7 +70,7 @@ pub enum Route {
 
 impl BackupApi {
     fn new(
-        backup: String,
+        (backup, time): (String, i64),
         catalog: KindCatalog,
         entries: Vec<ObjectEntry>,
         secrets: SecretDisplay,
@@ -68,22 +81,45 @@ impl BackupApi {
         }
         let samples = objects.values().map(|entries| &entries[0].name);
         let resources = ServedResources::new(&catalog, samples);
-        Self { backup, resources, objects, catalog, secrets }
+        Self { backup, time, resources, objects, catalog, secrets }
     }
 
-    /// Returns one object of each kind whose stored version the discovery data leaves open.
-    fn version_samples(&self) -> Vec<ObjectEntry> {
+    /// Returns the items that decide the versions of each kind whose discovery data leaves them open:
+    /// one of its objects, and then its CRD.
+    fn version_samples(&self) -> Vec<(KindName, usize)> {
         let is_open = |kind| self.catalog.get(kind).is_none_or(|it| it.versions.len() != 1);
-        let open = self.objects.iter().filter(|(kind, _)| is_open(*kind));
-        open.map(|(_, entries)| entries[0].clone()).collect()
+        let objects = self.objects.iter().map(|(kind, entries)| (kind, entries[0].index));
+        let crds = self.catalog.iter().filter_map(|(kind, _)| Some((kind, self.crd_of(kind)?)));
+        let open = objects.chain(crds).filter(|(kind, _)| is_open(*kind));
+        open.map(|(kind, index)| (kind.clone(), index)).collect()
     }
 
-    /// Serves a kind in the version of one of its objects, because nothing can convert them.
-    fn use_version_of(&mut self, kind: &KindName, content: &[u8]) {
+    /// Serves a kind in the version of one of its objects, or in all versions of its CRD if they need
+    /// no conversion.
+    fn use_versions_of(&mut self, kind: &KindName, content: &[u8]) {
         let object: Value = serde_json::from_slice(content).unwrap_or_default();
-        if let Some(version) = object["apiVersion"].as_str().and_then(|it| it.rsplit('/').next()) {
-            self.resources.set_version(kind, version);
-        }
+        let spec = &object["spec"];
+        let versions: Vec<&Value> = match object["kind"] == CRD && kind.kind != CRD {
+            false => vec![&object["apiVersion"]],
+            true if spec["conversion"]["strategy"] == "Webhook"
+                && self.objects.contains_key(kind) =>
+            {
+                return;
+            }
+            true => {
+                let served = elements(&spec["versions"]).iter().filter(|it| it["served"] == true);
+                served.map(|it| &it["name"]).collect()
+            }
+        };
+        let versions = versions.iter().filter_map(|it| it.as_str()?.rsplit('/').next());
+        self.resources.set_versions(kind, versions.map(str::to_owned).collect());
+    }
+
+    /// Returns the item of a kind's CRD.
+    fn crd_of(&self, kind: &KindName) -> Option<usize> {
+        let name = self.resources.qualified_name(kind);
+        let crds = self.entries_of(&KindName::new("apiextensions.k8s.io", CRD));
+        crds.iter().find(|crd| crd.name.name == name).map(|crd| crd.index)
     }
 
     /// Returns whether the backup has a namespace, or any object in it.
@@ -101,10 +137,15 @@ impl BackupApi {
         let segments: Vec<_> =
             segments.map(|it| percent_decode_str(it).decode_utf8_lossy()).collect();
         let segments: Vec<&str> = segments.iter().map(|segment| &**segment).collect();
+        // Discovery is the same for every user, and kubectl buries its errors.
+        let is_discovery = segments.len() <= if path.starts_with("/apis") { 3 } else { 2 };
+        if request.is_impersonated && !is_discovery || path.ends_with("/selfsubjectrulesreviews") {
+            return Route::Done(status(403, "Forbidden", IMPERSONATION_REFUSAL));
+        }
         if request.method == "POST" && path == access_review::PATH {
             return Route::Done(access_review::respond(&request.body));
         }
-        if request.method != "GET" {
+        if request.method != "GET" && !query.split('&').any(|it| it == "dryRun=All") {
             let message = format!(
                 "{} is a backup, and is read-only. To restore objects into a cluster, run `strongroom restore` outside `strongroom open`",
                 self.backup
@@ -126,10 +167,10 @@ impl BackupApi {
             ["api", version] => self.resources.list("", version),
             ["apis", group, version] => self.resources.list(group, version),
             ["api", version, ref rest @ ..] => {
-                return self.route_objects(("", version), rest, query, &request.accept);
+                return self.route_objects(("", version), rest, query, request);
             }
             ["apis", group, version, ref rest @ ..] => {
-                return self.route_objects((group, version), rest, query, &request.accept);
+                return self.route_objects((group, version), rest, query, request);
             }
             _ => None,
         };
@@ -144,7 +185,7 @@ impl BackupApi {
         (group, version): (&str, &str),
         segments: &[&str],
         query: &str,
-        accept: &str,
+        request: &HttpRequest,
     ) -> Route {
         let missing = |what: String| {
             Route::Done(not_found(&format!("backup {} does not contain {what}", self.backup)))
@@ -159,8 +200,9 @@ impl BackupApi {
         else {
             return missing(format!("the resource {plural}"));
         };
-        if resource.version != version {
-            return missing(format!("{plural} in version {version}, only in {}", resource.version));
+        if !resource.versions.iter().any(|served| served == version) {
+            let served = resource.versions.join(", ");
+            return missing(format!("{plural} in version {version}, only in {served}"));
         }
         let name = match *rest {
             [] => None,
@@ -176,32 +218,36 @@ impl BackupApi {
         };
         let entries: Vec<ObjectEntry> =
             self.entries_of(kind).iter().filter(is_wanted).cloned().collect();
-        let qualified = if group.is_empty() { plural.into() } else { format!("{plural}.{group}") };
+        let gap = self.gap(kind, namespace, name);
         if let Some(name) = name.filter(|_| entries.is_empty()) {
-            let mut response = not_found(&format!("{qualified} {name:?} not found"));
-            response.warning = self.unlisted_warning(kind);
-            return Route::Done(response);
+            let qualified = self.resources.qualified_name(kind);
+            let gap = gap.map(|gap| format!(", but {gap}")).unwrap_or_default();
+            return Route::Done(not_found(&format!("{qualified} {name:?} not found{gap}")));
         }
-        let crds =
-            self.entries_of(&KindName::new("apiextensions.k8s.io", "CustomResourceDefinition"));
-        let crd = crds.iter().find(|crd| crd.name.name == qualified).map(|crd| crd.index);
-        match ObjectRequest::new((kind, version), entries, crd, name.is_some(), query, accept) {
-            Ok(request) => Route::Read(Box::new(request)),
+        let body: Value = serde_json::from_slice(&request.body).unwrap_or_default();
+        let is_merge = request.content_type.ends_with("merge-patch+json");
+        let patch = match (request.method.as_str(), name) {
+            ("GET", _) => None,
+            ("PATCH", Some(_)) if is_merge && body.is_object() => Some(body),
+            ("POST", None) if body.is_object() => {
+                let mut response = response::json(201, &body);
+                let name = body["metadata"]["name"].as_str();
+                response.warnings.extend(self.gap(kind, namespace, name));
+                return Route::Done(response);
+            }
+            _ => return Route::Done(status(405, "MethodNotAllowed", DRY_RUN_REFUSAL)),
+        };
+        let (crd, is_get) = (self.crd_of(kind), name.is_some());
+        match ObjectRequest::new((kind, version), entries, crd, is_get, query, &request.accept) {
+            Ok(mut request) => {
+                (request.patch, request.gap) = (patch, gap.filter(|_| !is_get));
+                Route::Read(Box::new(request))
+            }
             Err(message) => Route::Done(status(400, "BadRequest", &message)),
         }
     }
 
     fn entries_of(&self, kind: &KindName) -> &[ObjectEntry] {
         self.objects.get(kind).map_or(&[], Vec::as_slice)
-    }
-
-    /// Returns a warning if the agent could not list a kind when it made the backup.
-    fn unlisted_warning(&self, kind: &KindName) -> Option<String> {
-        self.catalog.selection()?.is_unlisted(kind).then(|| {
-            format!(
-                "the agent could not list {kind} for {}, so objects may be missing or outdated",
-                self.backup
-            )
-        })
     }
 }

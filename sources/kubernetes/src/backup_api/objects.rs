@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use point::diff::field_managers::CreationTime;
 use point::items::document::SecretDisplay;
 use point::label_selector::LabelSelector;
 use proto::serving::loopback::HttpResponse;
@@ -17,13 +18,35 @@ use super::{BackupApi, ObjectEntry};
 use crate::objects::document::hide_values;
 use crate::objects::object_diff::{LAST_APPLIED, public_fields};
 use crate::objects::rollout;
+use crate::restore::transform::apply_kubectl_patch;
 use crate::{KindName, ObjectName};
 
 /// The resource version of every object and list. A backup never changes.
 const RESOURCE_VERSION: &str = "1";
 const WATCH_SECONDS_MAX: u64 = 3600;
-const HIDDEN_WARNING: &str =
-    "secret values are hidden; to see them, pass --include-secrets to strongroom open";
+const HIDDEN_WARNING: &str = "secret values are hidden, so do not apply or replace these objects. To put one \
+    back, run `strongroom restore`. To see the values, pass --include-secrets to `strongroom open`";
+/// Added to an object with hidden values. It is invalid as the key of an annotation or of data, so an
+/// API server rejects the object.
+const HIDDEN_MARKER: &str = "values hidden by strongroom open: pass --include-secrets";
+const COMPARISON_REFUSAL: &str = "cannot compare secret values, which are hidden. \
+    Run `strongroom open` again with --include-secrets";
+const DRY_RUN_WARNING: &str = "a backup does not validate objects, set defaults or run webhooks, \
+    so values that an API server would add or reformat appear as differences";
+const ESTIMATE_WARNING: &str = "some objects are older than their creationTimestamp, which is \
+    their earliest known write: the agent that first backed them up recorded no creation times";
+/// Built-in kinds whose status has no required fields. Scripts expect it to be present.
+const KINDS_WITH_STATUS: [&str; 9] = [
+    "CronJob",
+    "Deployment",
+    "Ingress",
+    "Job",
+    "Namespace",
+    "PersistentVolume",
+    "PersistentVolumeClaim",
+    "Pod",
+    "Service",
+];
 const HELM_REFUSAL: &str = "Helm stores its releases as secret values, which are hidden. \
     Run `strongroom open` again with --include-secrets";
 const POD_WAIT_REFUSAL: &str = "a backup has no running Pods, so logs, exec and port forwarding \
@@ -48,6 +71,10 @@ pub struct ObjectRequest {
     fields: Vec<FieldRequirement>,
     /// The `includeObject` parameter, if a table is requested.
     table: Option<String>,
+    /// The patch of a dry run.
+    pub(super) patch: Option<Value>,
+    /// Why the list may be incomplete.
+    pub(super) gap: Option<String>,
 }
 
 impl ObjectRequest {
@@ -100,7 +127,18 @@ impl ObjectRequest {
         let table = has_table.then(|| parameter("includeObject").to_owned());
         let (kind, version, crd) =
             (kind.clone(), version.to_owned(), crd.filter(|_| table.is_some()));
-        Ok(Self { kind, version, verb, entries, crd, labels, fields, table })
+        Ok(Self {
+            kind,
+            version,
+            verb,
+            entries,
+            crd,
+            labels,
+            fields,
+            table,
+            patch: None,
+            gap: None,
+        })
     }
 
     /// Returns the manifest indexes of the items that the response needs.
@@ -130,25 +168,34 @@ impl BackupApi {
     pub fn respond(&self, request: &ObjectRequest, contents: &[&[u8]]) -> HttpResponse {
         let crd = contents.get(request.entries.len());
         let crd: Value = crd.and_then(|it| serde_json::from_slice(it).ok()).unwrap_or_default();
-        let table = request
-            .table
-            .as_deref()
-            .map(|include| (TableLayout::new(&request.kind, &request.version, &crd), include));
+        let layout = || TableLayout::new(&request.kind, &request.version, &crd, self.time);
+        let table = request.table.as_deref().map(|include| (layout(), include));
         let is_name = |field: &str| matches!(field, "metadata.name" | "metadata.namespace");
         let mut absent_fields: Vec<&FieldRequirement> =
             request.fields.iter().filter(|it| !is_name(&it.field)).collect();
-        let (mut elements, mut has_hidden) = (Vec::new(), false);
+        let (mut elements, mut has_hidden, mut has_estimates) = (Vec::new(), false, false);
         for (entry, content) in request.entries.iter().zip(contents) {
-            let Some((object, is_hidden)) = self.served_object(entry, content) else {
+            let Some((mut object, is_hidden)) = self.served_object(entry, content) else {
                 return read_failure(&format!("{} is not a valid object", entry.name));
             };
+            object["apiVersion"] = api_version(&request.kind.group, &request.version).into();
             absent_fields.retain(|field| field.value_in(&object).is_none());
             if request.selects(&object) {
-                has_hidden |= is_hidden;
-                elements.push(match &table {
-                    Some((layout, include)) => layout.row(object, include).to_string(),
-                    None => object.to_string(),
-                });
+                let is_estimate = matches!(entry.created, CreationTime::NoLaterThan(_));
+                (has_hidden, has_estimates) = (has_hidden | is_hidden, has_estimates | is_estimate);
+                let element = match (&table, &request.patch) {
+                    (Some((layout, include)), _) => layout.row(object, include, is_estimate),
+                    (_, Some(_)) if is_hidden => {
+                        return status(403, "Forbidden", COMPARISON_REFUSAL);
+                    }
+                    (_, Some(patch)) => match apply_kubectl_patch(&mut object, patch) {
+                        Ok(()) => object,
+                        Err(message) => return status(400, "BadRequest", &message),
+                    },
+                    _ if is_hidden => made_invalid(&entry.name, object),
+                    _ => object,
+                };
+                elements.push(element.to_string());
             }
         }
         if let Some(absent) = absent_fields.first().filter(|_| !request.entries.is_empty()) {
@@ -163,8 +210,15 @@ impl BackupApi {
         }
         let body = encode(request, table.as_ref().map(|(layout, _)| layout), &elements);
         let mut response = HttpResponse::new(200, JSON, body.into_bytes());
-        let hidden_warning = (has_hidden && table.is_none()).then(|| HIDDEN_WARNING.to_owned());
-        response.warning = self.unlisted_warning(&request.kind).or(hidden_warning);
+        // kubectl asks for whole objects in a table if it sorts them.
+        let is_sorted = request.table.as_deref() == Some("Object");
+        let warnings = [
+            request.gap.as_deref(),
+            (has_hidden && table.is_none()).then_some(HIDDEN_WARNING),
+            (has_estimates && (is_sorted || table.is_none())).then_some(ESTIMATE_WARNING),
+            request.patch.as_ref().map(|_| DRY_RUN_WARNING),
+        ];
+        response.warnings.extend(warnings.into_iter().flatten().map(str::to_owned));
         if let Verb::Watch { duration, .. } = request.verb {
             response.keep_open = Some(duration);
         }
@@ -179,6 +233,9 @@ impl BackupApi {
         let metadata = object.get_mut("metadata")?.as_object_mut()?;
         metadata.insert("uid".to_owned(), uid_of(&entry.name).into());
         metadata.insert("resourceVersion".to_owned(), RESOURCE_VERSION.into());
+        let (CreationTime::Recorded(created) | CreationTime::NoLaterThan(created)) = entry.created;
+        let created = jiff::Timestamp::from_second(created).unwrap_or_default();
+        metadata.insert("creationTimestamp".to_owned(), created.to_string().into());
         let owners = metadata.get_mut("ownerReferences").and_then(Value::as_array_mut);
         for owner in owners.into_iter().flatten().filter(|owner| owner.is_object()) {
             let text = |field: &str| owner[field].as_str().unwrap_or_default();
@@ -188,6 +245,10 @@ impl BackupApi {
                 entry.name.namespace.clone().filter(|_| !self.resources.is_cluster_scoped(&kind));
             let uid = uid_of(&ObjectName { kind, namespace, name: text("name").to_owned() });
             owner["uid"] = uid.into();
+        }
+        let kind = &entry.name.kind;
+        if !kind.is_extension() && KINDS_WITH_STATUS.contains(&kind.kind.as_str()) {
+            object.as_object_mut()?.entry("status").or_insert_with(|| json!({}));
         }
         let public = public_fields(&entry.name, entry.is_key);
         let Some(public) = public.filter(|_| self.secrets != SecretDisplay::Revealed) else {
@@ -206,6 +267,17 @@ impl BackupApi {
         }
         Some((object, true))
     }
+}
+
+/// Keeps the placeholders of hidden values from being applied to a cluster.
+fn made_invalid(name: &ObjectName, mut object: Value) -> Value {
+    let mut patch = json!({"metadata": {"annotations": {HIDDEN_MARKER: ""}}});
+    // Tools that clean up manifests may remove the annotations.
+    if name.kind.is("", "Secret") || name.kind.is("", "ConfigMap") {
+        patch["data"] = json!({HIDDEN_MARKER: ""});
+    }
+    json_patch::merge(&mut object, &patch);
+    object
 }
 
 /// Derives a UID from an object's name, so that owner references resolve.

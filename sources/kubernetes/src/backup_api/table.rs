@@ -65,16 +65,20 @@ impl Column {
             "priority": self.priority})
     }
 
-    fn cell(&self, object: &Value) -> Value {
+    /// Times are shown as ages at `now`.
+    fn cell(&self, object: &Value, now: i64) -> Value {
         let found = self.path.as_ref().and_then(|path| js_path_process(path, object).ok());
         let values: Vec<&Value> = found.into_iter().flatten().map(|it| it.val).collect();
         let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
         match (self.kind.as_str(), values.first().copied()) {
             (COUNT, _) => values.len().into(),
-            ("date", None) if self.name == "Age" => "<unknown>".into(),
             (_, None | Some(Value::Null)) => Value::Null,
             (LIST, _) => values.iter().map(|it| text(it)).collect::<Vec<_>>().join(",").into(),
-            ("string" | "date", Some(value)) => text(value).into(),
+            ("string", Some(value)) => text(value).into(),
+            ("date", Some(value)) => {
+                let time = text(value).parse::<jiff::Timestamp>();
+                time.map_or("<invalid>".into(), |time| age(now - time.as_second()).into())
+            }
             ("integer" | "number", Some(value @ Value::Number(_)))
             | ("boolean", Some(value @ Value::Bool(_))) => value.clone(),
             _ => Value::Null,
@@ -82,12 +86,19 @@ impl Column {
     }
 }
 
-/// The columns of one kind.
-pub(super) struct TableLayout(Vec<Column>);
+/// Formats an age in its largest unit of which it has at least two.
+fn age(seconds: i64) -> String {
+    let units = [(86_400, 'd'), (3600, 'h'), (60, 'm')];
+    let (size, unit) = units.into_iter().find(|(size, _)| seconds >= 2 * size).unwrap_or((1, 's'));
+    format!("{}{unit}", seconds.max(0) / size)
+}
+
+/// The columns of one kind, and the backup's time in Unix seconds.
+pub(super) struct TableLayout(Vec<Column>, i64);
 
 impl TableLayout {
     /// `crd` is null if the backup has none for the kind.
-    pub(super) fn new(kind: &KindName, version: &str, crd: &Value) -> Self {
+    pub(super) fn new(kind: &KindName, version: &str, crd: &Value, time: i64) -> Self {
         let mut columns = vec![Column::new("Name", "string", ".metadata.name")];
         let mut versions = crd["spec"]["versions"].as_array().into_iter().flatten();
         let defined = versions.find(|it| it["name"] == version);
@@ -106,7 +117,7 @@ impl TableLayout {
             }
             columns.push(Column::new("Age", "date", ".metadata.creationTimestamp"));
         }
-        Self(columns)
+        Self(columns, time)
     }
 
     /// Returns a table without rows.
@@ -115,9 +126,14 @@ impl TableLayout {
         json!({"apiVersion": "meta.k8s.io/v1", "kind": "Table", "columnDefinitions": columns})
     }
 
-    /// Returns an object's row. `include` is the request's `includeObject` parameter.
-    pub(super) fn row(&self, mut object: Value, include: &str) -> Value {
-        let cells: Vec<Value> = self.0.iter().map(|column| column.cell(&object)).collect();
+    /// Returns an object's row. `include` is the request's `includeObject` parameter, and
+    /// `may_be_older` marks its age as a lower bound.
+    pub(super) fn row(&self, mut object: Value, include: &str, may_be_older: bool) -> Value {
+        let cells = self.0.iter().map(|column| match column.cell(&object, self.1) {
+            Value::String(age) if may_be_older && column.name == "Age" => format!(">{age}").into(),
+            cell => cell,
+        });
+        let cells: Vec<Value> = cells.collect();
         let mut row = json!({"cells": cells});
         row["object"] = match include {
             "None" => Value::Null,

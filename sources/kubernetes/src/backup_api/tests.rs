@@ -1,5 +1,6 @@
 //! Tests of discovery, selectors, tables and hidden values, without a server.
 
+use point::diff::field_managers::CreationTime;
 use point::items::document::SecretDisplay;
 use proto::serving::loopback::{HttpRequest, HttpResponse};
 use serde_json::{Value, json};
@@ -7,6 +8,7 @@ use serde_json::{Value, json};
 use super::field_selector::{self, FieldRequirement};
 use super::table::TableLayout;
 use super::{BackupApi, ObjectEntry, Route};
+use crate::restore::transform::apply_kubectl_patch;
 use crate::{KindCatalog, KindName, ObjectName};
 
 const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json";
@@ -18,15 +20,21 @@ struct TestBackup {
 }
 
 fn crd(columns: &Value) -> Value {
-    json!({"apiVersion": "apiextensions.k8s.io/v1", "metadata": {"name": "mice.zoo.io"},
-        "spec": {"versions": [{"name": "v1beta1", "additionalPrinterColumns": columns}]}})
+    json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+        "metadata": {"name": "mice.zoo.io"},
+        "spec": {"conversion": {"strategy": "Webhook"}, "versions": [{"name": "v1", "served": true},
+            {"name": "v1beta1", "served": true, "additionalPrinterColumns": columns}]}})
 }
 
 impl TestBackup {
     fn new(secrets: SecretDisplay) -> Self {
+        Self::with_selection(secrets, &json!({"unlisted": ["core/Pod"]}))
+    }
+
+    fn with_selection(secrets: SecretDisplay, selection: &Value) -> Self {
         let catalog = json!([
             {"kind": "Namespace", "plural": "namespaces", "versions": ["v1"],
-                "serverVersion": "v1.34.3", "selection": {"unlisted": ["core/Pod"]}},
+                "serverVersion": "v1.34.3", "selection": selection},
             {"group": "zoo.io", "kind": "Mouse", "plural": "mice", "versions": ["v1", "v1beta1"],
                 "namespaced": true},
             {"group": "metrics.k8s.io", "kind": "PodMetrics", "plural": "pods", "versions": ["v1"]},
@@ -55,20 +63,22 @@ impl TestBackup {
             index,
             name: ObjectName::parse(path.as_bytes()).unwrap(),
             is_key: path.ends_with("/key"),
+            created: CreationTime::of(if index == 2 { b"A\n700 helm" } else { b"-\n10 " }, 1000),
         });
         let catalog = KindCatalog::decode(catalog.to_string().as_bytes());
-        let mut api = BackupApi::new("harbour@1".to_owned(), catalog, entries.collect(), secrets);
+        let mut api =
+            BackupApi::new(("harbour@1".to_owned(), 1000), catalog, entries.collect(), secrets);
         let contents: Vec<Vec<u8>> =
             objects.iter().map(|it| it.1.to_string().into_bytes()).collect();
-        for sample in api.version_samples() {
-            api.use_version_of(&sample.name.kind, &contents[sample.index]);
+        for (kind, index) in api.version_samples() {
+            api.use_versions_of(&kind, &contents[index]);
         }
         Self { api, contents }
     }
 
     fn send(&self, target: &str, accept: &str) -> HttpResponse {
         let (method, target, accept) = ("GET".to_owned(), target.to_owned(), accept.to_owned());
-        match self.api.route(&HttpRequest { method, target, accept, body: Vec::new() }) {
+        match self.api.route(&HttpRequest { method, target, accept, ..HttpRequest::default() }) {
             Route::Done(response) => response,
             Route::Read(request) => {
                 let items = request.items().into_iter();
@@ -84,8 +94,8 @@ impl TestBackup {
 }
 
 #[test]
-fn discovery_offers_only_the_stored_version() {
-    let backup = TestBackup::new(SecretDisplay::Masked);
+fn discovery_offers_only_versions_that_need_no_webhook() {
+    let mut backup = TestBackup::new(SecretDisplay::Masked);
     let groups = backup.get("/apis");
     let groups = groups["groups"].as_array().unwrap().iter();
     let versions: Vec<_> =
@@ -101,7 +111,63 @@ fn discovery_offers_only_the_stored_version() {
     let policies = &backup.get("/apis/networking.k8s.io/v1")["resources"][0];
     assert_eq!(policies["name"], "networkpolicies");
     assert_eq!(policies["shortNames"], json!(["netpol"]));
-    assert!(backup.send("/api/v1/pods", "").warning.unwrap().contains("could not list core/Pod"));
+    assert!(backup.send("/api/v1/pods", "").warnings[0].contains("could not list core/Pod"));
+
+    let mut plain = crd(&Value::Null);
+    plain["spec"]["conversion"]["strategy"] = "None".into();
+    backup.api.use_versions_of(&KindName::new("zoo.io", "Mouse"), plain.to_string().as_bytes());
+    for version in ["v1", "v1beta1"] {
+        let jerry = backup.get(&format!("/apis/zoo.io/{version}/namespaces/a/mice/jerry"));
+        assert_eq!(jerry["apiVersion"], format!("zoo.io/{version}"));
+    }
+}
+
+#[test]
+fn incomplete_answers_have_a_warning_and_others_have_none() {
+    let (maps, absent) = ("/api/v1/namespaces/a/configmaps", "/api/v1/namespaces/a/configmaps/x");
+    let (all_maps, secrets) = ("/api/v1/configmaps", "/api/v1/namespaces/b/secrets");
+    for (selection, target, expected) in [
+        (json!({}), all_maps, ""),
+        (json!({}), absent, ""),
+        (json!({}), "/api/v1/namespaces/a/configmaps/kube-root-ca.crt", "generates"),
+        (json!({}), "/api/v1/pods", "generates"),
+        (json!({}), "/api/v1/nodes", "does not back up"),
+        (json!({}), "/apis/apps/v1/replicasets", "strongroom history"),
+        (json!({"everything": true}), "/api/v1/pods", ""),
+        (json!({"labels": "backup=yes"}), maps, "backup=yes"),
+        (json!({"include": ["a"]}), maps, ""),
+        (json!({"include": ["a"]}), all_maps, "patterns"),
+        (json!({"include": ["b"]}), absent, "patterns"),
+        (json!({"exclude": ["b"]}), maps, ""),
+        (json!({"exclude": ["b"]}), all_maps, "patterns"),
+        (json!({"exclude": ["b"]}), "/api/v1/namespaces", "patterns"),
+        (json!({"exclude": ["core/ConfigMap/*/tmp-*"]}), maps, "patterns"),
+        (json!({"exclude": ["core/ConfigMap/*/tmp-*"]}), absent, ""),
+        (json!({"exclude": ["core/ConfigMap/*/tmp-*"]}), secrets, ""),
+        (json!({"exclude": ["core/Secret/b/strongroom-key"]}), secrets, ""),
+    ] {
+        let response =
+            TestBackup::with_selection(SecretDisplay::Masked, &selection).send(target, "");
+        let text = response.warnings.concat() + &String::from_utf8(response.body).unwrap();
+        assert_eq!(text.contains("may lack"), !expected.is_empty(), "{selection} {target}: {text}");
+        assert!(text.contains(expected), "{selection} {target}: {text}");
+    }
+}
+
+#[test]
+fn patches_merge_lists_by_the_key_that_kubectl_names() {
+    let mut object = json!({"finalizers": ["a", "b"], "args": [1], "gone": 1,
+        "strategy": {"type": "Rolling", "rolling": {}},
+        "env": [{"name": "injected"}, {"name": "a", "value": "1"}, {"name": "b", "more": 1}, {"name": "c"}]});
+    let patch = json!({"$deleteFromPrimitiveList/finalizers": ["a"], "args": [2], "gone": null,
+        "strategy": {"$retainKeys": ["type"], "type": "Recreate"},
+        "$setElementOrder/env": [{"name": "b"}, {"name": "a"}, {"name": "d"}],
+        "env": [{"name": "b", "value": "2"}, {"name": "d"}, {"$patch": "delete", "name": "c"}]});
+    apply_kubectl_patch(&mut object, &patch).unwrap();
+    let expected = json!({"finalizers": ["b"], "args": [2], "strategy": {"type": "Recreate"},
+        "env": [{"name": "injected"}, {"name": "b", "more": 1, "value": "2"},
+            {"name": "a", "value": "1"}, {"name": "d"}]});
+    assert_eq!(object, expected);
 }
 
 #[test]
@@ -181,7 +247,7 @@ fn secret_values_are_hidden_in_every_form() {
 fn tables_have_printer_columns() {
     let backup = TestBackup::new(SecretDisplay::Masked);
     for (target, cells) in
-        [(MICE, json!(["jerry", 1])), ("/api/v1/secrets", json!(["db", "Opaque", 1, "<unknown>"]))]
+        [(MICE, json!(["jerry", 1])), ("/api/v1/secrets", json!(["db", "Opaque", 1, ">5m"]))]
     {
         let table: Value = serde_json::from_slice(&backup.send(target, TABLE).body).unwrap();
         assert_eq!(table["rows"][0]["cells"], cells);
@@ -204,8 +270,8 @@ fn tables_have_printer_columns() {
 
 fn cell(path: &str, kind: &str, object: Value) -> Value {
     let crd = crd(&json!([{"name": "Column", "type": kind, "jsonPath": path}]));
-    let layout = TableLayout::new(&KindName::new("zoo.io", "Mouse"), "v1beta1", &crd);
-    layout.row(object, "None")["cells"][1].take()
+    let layout = TableLayout::new(&KindName::new("zoo.io", "Mouse"), "v1beta1", &crd, 0);
+    layout.row(object, "None", false)["cells"][1].take()
 }
 
 fn random_text(random: &mut fastrand::Rng, pieces: &[&str]) -> String {

@@ -26,6 +26,8 @@ pub struct KubernetesConfig {
     pub on_change: bool,
     /// Deployments and StatefulSets to monitor.
     pub controllers: Vec<MonitoredController>,
+    /// Whether the agent runs the cluster's `Restore` resources.
+    pub restore_requests: bool,
     /// Number of `exclude` patterns that come from the file. The agent adds the rest.
     pub(super) configured_excludes: usize,
     /// The Secret that holds the agent's cluster key, if it is in this cluster.
@@ -52,6 +54,8 @@ struct RawKubernetesConfig {
     on_change: bool,
     #[serde(default)]
     controllers: Vec<RawController>,
+    #[serde(default)]
+    restore_requests: bool,
 }
 
 const fn follows() -> bool {
@@ -62,6 +66,12 @@ pub(super) fn read(table: &mut SourceTable<'_>) -> Result<Arc<dyn SourceSettings
     let mut keys: RawKubernetesConfig = table.deserialize()?;
     if keys.context.is_some() && keys.kubeconfig.is_none() {
         table.problem("context", "requires `kubeconfig`: set it, or remove `context`");
+    }
+    if keys.restore_requests && !keys.on_change {
+        table.problem(
+            "restore_requests",
+            "requires `on_change`, which saves the objects that a restore overwrites",
+        );
     }
     let kubeconfig = keys.kubeconfig.map(|path| table.base.join(path));
     let connection = KubeConnection { kubeconfig, context: keys.context };
@@ -94,6 +104,7 @@ pub(super) fn read(table: &mut SourceTable<'_>) -> Result<Arc<dyn SourceSettings
         policy,
         on_change,
         controllers,
+        restore_requests: keys.restore_requests,
         configured_excludes,
         cluster_key_secret,
     }))

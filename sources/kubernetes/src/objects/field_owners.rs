@@ -1,7 +1,7 @@
 //! Records which field manager owns each field of a backed-up object, so that
 //! [`point::diff::field_managers`] can attribute changes. The record is not part of the content.
 
-use point::diff::field_managers::{CHILDREN, UNKNOWN};
+use point::diff::field_managers::{CHILDREN, CreationTime, UNKNOWN};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use zeroize::Zeroizing;
@@ -18,6 +18,8 @@ const MANAGERS_MAX: u8 = 26;
 pub(crate) struct ObjectContent {
     pub(crate) bytes: Zeroizing<Vec<u8>>,
     owners: FieldOwners,
+    /// The creation time in Unix seconds.
+    pub(crate) created: Option<i64>,
 }
 
 enum FieldOwners {
@@ -28,7 +30,7 @@ enum FieldOwners {
 
 impl From<Zeroizing<Vec<u8>>> for ObjectContent {
     fn from(bytes: Zeroizing<Vec<u8>>) -> Self {
-        Self { bytes, owners: FieldOwners::Recorded(Vec::new()) }
+        Self { bytes, owners: FieldOwners::Recorded(Vec::new()), created: None }
     }
 }
 
@@ -45,7 +47,7 @@ impl ObjectContent {
                 FieldOwners::Recorded(entries.map(|it| record(object, &it)).unwrap_or_default())
             }
         };
-        Self { bytes, owners }
+        Self { bytes, owners, created: None }
     }
 
     /// Returns the number of bytes that the object occupies in a cache.
@@ -59,6 +61,14 @@ impl ObjectContent {
 
     /// Returns the value for [`bundle::Item::field_managers`], which is empty if they are unknown.
     pub(crate) fn field_managers(&self) -> Vec<u8> {
+        let mut record = self.owners_record();
+        if let Some(seconds) = self.created {
+            CreationTime::append(&mut record, seconds);
+        }
+        record
+    }
+
+    fn owners_record(&self) -> Vec<u8> {
         let json = match &self.owners {
             FieldOwners::Recorded(record) => return record.clone(),
             FieldOwners::Unparsed(json) => json,

@@ -105,6 +105,27 @@ pub(crate) fn is_generated(name: &ObjectName, object: &Value) -> bool {
     }
 }
 
+/// Returns whether backups may omit the named object, or a part of a list that users would miss.
+pub(crate) fn may_omit(kind: &KindName, namespace: Option<&str>, name: Option<&str>) -> bool {
+    let defaults = DEFAULT_OBJECTS.map(|(group, of, at, name, _)| (group, of, at, name));
+    let is_it = |(group, of, at, called): &(&str, &str, &str, &str)| {
+        kind.is(group, of) && name == Some(called) && ["*", namespace.unwrap_or("")].contains(at)
+    };
+    let is_reconciled = match kind.group.as_str() {
+        "rbac.authorization.k8s.io" => {
+            namespace.is_none_or(|it| it.starts_with("kube-"))
+                && name.is_none_or(|it| it.starts_with("system:") || BUILT_IN_ROLES.contains(&it))
+        }
+        "scheduling.k8s.io" => name.is_none(),
+        group => ["apiregistration.k8s.io", "flowcontrol.apiserver.k8s.io"].contains(&group),
+    };
+    is_reconciled
+        || RECREATED_BY_OWNER.iter().any(|(group, of)| kind.is(group, of))
+        || kind.is("apps", "ControllerRevision")
+        || EndpointKind::of(kind).is_some()
+        || defaults.iter().chain(&COMPONENT_STATUS_OBJECTS).any(is_it)
+}
+
 /// Returns whether an object's metadata is too little to tell which objects the cluster generated.
 pub(crate) fn needs_content(kind: &KindName) -> bool {
     kind.is("", "Pod")

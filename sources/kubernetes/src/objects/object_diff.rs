@@ -7,6 +7,7 @@ use point::diff::fields::{JsonValuePair, child_path, diff_redacted, diff_values,
 use point::diff::{
     ContentComparison, DiffRenderer, DifferingItem, HIDDEN, ItemGrouping, RenderedChange,
 };
+use point::items::secret_objects::helm_revision;
 use serde_json::Value;
 
 use super::name::ObjectName;
@@ -46,13 +47,19 @@ pub(crate) fn public_fields(name: &ObjectName, is_key: bool) -> Option<&'static 
 
 fn render_diff(differing: &DifferingItem) -> RenderedChange {
     let DifferingItem { item, old_field_managers, contents, is_key } = differing;
-    let parsed = |bytes: &[u8]| serde_json::from_slice(bytes).ok().filter(Value::is_object);
+    let parsed = |bytes: &[u8]| match bytes {
+        [] => Some(Value::Null),
+        _ => serde_json::from_slice(bytes).ok().filter(Value::is_object),
+    };
     let (Some(name), Some(mut old), Some(mut new)) =
         (ObjectName::parse(&item.key.path), parsed(&contents[0]), parsed(&contents[1]))
     else {
         return RenderedChange::with_note(ContentComparison::Differs, HIDDEN);
     };
     let open = public_fields(&name, *is_key);
+    if old.is_null() || new.is_null() {
+        return RenderedChange::of(whole_object_lines([old, new], open));
+    }
     let has_other_managers = managed_fields::take(&mut old) != managed_fields::take(&mut new);
     let has_other_status = old["status"] != new["status"];
     rollout::remove_recorded(&mut old);
@@ -79,6 +86,22 @@ fn render_diff(differing: &DifferingItem) -> RenderedChange {
             "same fields, different serialization",
         ),
     }
+}
+
+/// Returns the diff lines of an object that is null on one side, without the fields that name it.
+fn whole_object_lines(sides: [Value; 2], public: Option<&[&str]>) -> Vec<String> {
+    let [old, new] = sides.map(|mut object| {
+        if object.is_null() {
+            return Value::Object(serde_json::Map::new());
+        }
+        managed_fields::take(&mut object);
+        rollout::remove_recorded(&mut object);
+        for pointer in ["/apiVersion", "/kind", "/metadata/name", "/metadata/namespace"] {
+            json_fields::remove(&mut object, pointer);
+        }
+        object
+    });
+    diff_fields([&old, &new], public)
 }
 
 /// Returns the diff lines of two versions of an object. `public` is the result of [`public_fields`].
@@ -138,7 +161,8 @@ fn application_of(item: &Item, content: &[u8]) -> ItemGrouping {
         return ItemGrouping { within: Some(name.name), app: None };
     }
     let Object { metadata } = serde_json::from_slice(content).unwrap_or_default();
-    let named = APP_NAME_KEYS.iter().find_map(|(among, key)| metadata[among][key].as_str());
+    let named = || APP_NAME_KEYS.iter().find_map(|(among, key)| metadata[among][key].as_str());
+    let named = helm_revision(&item.key.path).map(|(release, _)| release).or_else(named);
     let app = named.or_else(|| metadata["ownerReferences"][0]["name"].as_str());
     ItemGrouping { within: name.namespace, app: app.map(str::to_owned) }
 }

@@ -1,4 +1,4 @@
-//! Gives a reinstalled agent the keys of a backup, by writing them to its Secret.
+//! Gives a reinstalled agent the keys of a backup and a token, by writing them to its Secrets.
 
 use ::kube::api::{PostParams, Request};
 use bundle::Kek;
@@ -12,7 +12,7 @@ use super::planner::agent_secrets::{KEK_ENTRY, PERSONAL_KEY, SIGNING_KEY_ENTRY, 
 use super::planner::copies::namespace_exists;
 use super::{KubeRestoreError, KubernetesTarget};
 use crate::api::{ApiFailure, KubeApi, RequestDescription};
-use crate::{AgentSecret, SecretData, SecretLocation};
+use crate::{AgentSecret, SecretData, SecretLocation, TOKEN_ENTRY};
 
 const KEY_SECRET_SUFFIX: &str = "-key";
 
@@ -47,11 +47,7 @@ pub async fn write_agent_keys(
     };
     check_cluster(api, point, target).await?;
     create_namespace(api, &release.namespace).await?;
-    let location = SecretLocation {
-        connection: target.connection.clone(),
-        namespace: release.namespace.clone(),
-        name: format!("{}{KEY_SECRET_SUFFIX}", release.name),
-    };
+    let location = secret_location(release, target, KEY_SECRET_SUFFIX);
     let secret = AgentSecret::at(api.clone(), &location).excluded_from_backups();
     let entry = |text: &str| ByteString(text.as_bytes().to_vec());
     // Any other key may be the only one that decrypts some backups.
@@ -77,6 +73,29 @@ pub async fn write_agent_keys(
          the kubeconfig context, or save that Secret and delete it"
     );
     Err(error(Code::AlreadyExists, message))
+}
+
+/// Writes an enrollment token to the agent's identity Secret. Its namespace must exist.
+#[proto::boxed]
+pub async fn write_agent_token(
+    release: &AgentRelease,
+    target: &AgentTarget,
+    token: &str,
+) -> Result<(), ApiFailure> {
+    let api = KubeApi::connect(&target.connection).await?;
+    let secret = AgentSecret::at(api, &secret_location(release, target, "-identity"));
+    let write = |data: &mut SecretData| {
+        data.insert(TOKEN_ENTRY.to_owned(), ByteString(token.as_bytes().to_vec()));
+    };
+    secret.excluded_from_backups().update(write).await
+}
+
+fn secret_location(release: &AgentRelease, target: &AgentTarget, suffix: &str) -> SecretLocation {
+    SecretLocation {
+        connection: target.connection.clone(),
+        namespace: release.namespace.clone(),
+        name: format!("{}{suffix}", release.name),
+    }
 }
 
 async fn check_cluster(

@@ -6,6 +6,7 @@ mod apply;
 mod consequences;
 mod diff;
 pub(crate) mod manifests;
+mod one_namespace;
 mod plan;
 mod planner;
 mod prune;
@@ -37,9 +38,10 @@ pub(crate) use self::planner::dependencies::collect_references;
 pub(crate) use self::tokens::remove_generated_keys;
 use super::api::ApiFailure;
 use super::{CLUSTER_ITEM, KubeConnection, ObjectName, OperatorRules, RestoreTransforms};
-pub use agent_keys::{agent_location, write_agent_keys};
+pub use agent_keys::{agent_location, write_agent_keys, write_agent_token};
 use apply::AppliedPlan;
 use consequences::DataLossPolicy;
+pub(crate) use one_namespace::plan_in_namespace;
 use plan::KubePlan;
 pub use plan::PlannedObject;
 pub use planner::own_releases::agent_release;
@@ -85,6 +87,8 @@ struct KubeOptions {
     transforms: RestoreTransforms,
     rules: OperatorRules,
     is_automatic: bool,
+    /// The user that an agent impersonates.
+    user: Option<String>,
     safety_directory: Option<PathBuf>,
     /// In an undo, the objects that the restore changed.
     journaled: HashSet<ObjectName>,
@@ -150,7 +154,14 @@ impl KubernetesTarget {
         point: &'p OpenedPoint,
         request: RestoreOptions,
     ) -> Result<KubernetesRestore<'p>, RestoreError> {
-        let options = self.options(request);
+        self.plan_with(point, self.options(request)).await
+    }
+
+    async fn plan_with<'p>(
+        &self,
+        point: &'p OpenedPoint,
+        options: KubeOptions,
+    ) -> Result<KubernetesRestore<'p>, RestoreError> {
         let mut plan = planner::plan(point, &options).await?;
         consequences::check_writes(&mut plan, &options, &BTreeSet::new()).await;
         for object in plan.objects.iter().filter(|it| self.is_automatic && it.would_lose_data()) {
@@ -177,6 +188,7 @@ impl KubernetesTarget {
             transforms: self.transforms.clone(),
             rules: self.rules.clone(),
             is_automatic: self.is_automatic,
+            user: None,
             safety_directory,
             journaled: HashSet::new(),
         }
@@ -342,24 +354,26 @@ impl TargetRestore for KubernetesRestore<'_> {
     }
 
     fn journal_result(&self) -> RestoreStep<'_, Option<JournalRecord>> {
-        Box::pin(async { Ok(self.record_result().await) })
+        Box::pin(async { Ok(self.record_result()) })
     }
 
     fn apply<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, ()> {
         Box::pin(async move {
             self.plan.api.write_log = Some(run.writes.clone());
-            self.applied =
-                Some(apply::apply(&self.plan, self.options.on_conflict, false, run).await?);
+            let mut applied =
+                apply::apply(&self.plan, self.options.on_conflict, false, run).await?;
+            // The journal and the report share one read of the objects.
+            run.progress.on(ProgressEvent::begin(Phase::Comparing));
+            apply::compare(&self.plan, &mut applied).await;
+            self.applied = Some(applied);
             Ok(())
         })
     }
 
     fn compare<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, TargetReport> {
         Box::pin(async move {
-            run.progress.on(ProgressEvent::begin(Phase::Comparing));
             // There is nothing to compare if the plan was not applied.
-            let Some(mut applied) = self.applied.take() else { return Ok(TargetReport::default()) };
-            let compared = apply::compare(&self.plan, &mut applied).await;
+            let Some(applied) = self.applied.take() else { return Ok(TargetReport::default()) };
             let restored = applied.restored(&self.plan);
             let (mut readiness, mut notes, mut remarks) = (None, Vec::new(), Vec::new());
             if let Some(timeout) = self.wait {
@@ -375,7 +389,7 @@ impl TargetRestore for KubernetesRestore<'_> {
                 remarks.push("Readiness was not checked. To check it, pass --wait.".to_owned());
             }
             let mut report =
-                TargetReport { readiness, notes, remarks, ..applied.report(&self.plan, compared) };
+                TargetReport { readiness, notes, remarks, ..applied.report(&self.plan) };
             if let Some(secret) =
                 self.plan.key_secret_index().map(|index| &self.plan.objects[index])
                 && report

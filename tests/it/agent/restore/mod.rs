@@ -86,6 +86,7 @@ async fn restore_again_finds_nothing_to_do() {
     let digest = proto_types::BundleId::of(b"big");
     let partial = format!(".strongroom-{}.partial", hex::encode(&digest.as_bytes()[..8]));
     tree::write(&to, &partial, b"half");
+    tree::write(&to, &partial.replace('-', "-0123456789abcdef-"), b"from a killed restore");
     // An interrupted restore leaves directories with their attributes, but writable by the owner.
     tree::mode(&to, "secrets", 0o700 | tree_mode(&story.source(), "secrets"));
     let report = story.restore(1, &to).await;
@@ -96,6 +97,42 @@ async fn restore_again_finds_nothing_to_do() {
     tree::times(&to, ".", 0, 0);
     story.restore(1, &to).await;
     tree::assert_equal(&story.source(), &to);
+}
+
+#[tests::simulated]
+async fn restore_repairs_hard_links_in_one_run() {
+    let story = backed_up(|root| {
+        for (name, seconds) in [("a", 1), ("copy", 2), ("twin", 3)] {
+            tree::write(root, name, b"same");
+            tree::times(root, name, seconds, 0);
+        }
+        for name in ["b", "c"] {
+            std::fs::hard_link(root.join("a"), root.join(name)).unwrap();
+        }
+    })
+    .await;
+    let point = story.open(1).await;
+    for (number, damage) in [
+        "rm a",
+        "rm a b; chmod 400 c",
+        "rm a; echo longer > a",
+        "rm a; printf else > a",
+        "rm b; cp -p a b",
+        "ln -f copy twin",
+        "ln -f a copy",
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let to = story.path(&format!("to-{number}"));
+        story.restore(1, &to).await;
+        let shell =
+            std::process::Command::new("sh").args(["-ec", damage]).current_dir(&to).status();
+        assert!(shell.unwrap().success());
+        let restored = restore(&point, &options(&to).on_conflict(ConflictPolicy::Overwrite)).await;
+        restored.expect(damage);
+        tree::assert_equal(&story.source(), &to);
+    }
 }
 
 #[tests::simulated]

@@ -106,7 +106,7 @@ async fn kubernetes_data_loss_needs_its_own_flag() {
         async || format!("{}; {}", names(&shell, "pvc").await, shell.get("widget/w").await["spec"]);
     let intact = r#"data-db-0 data-db-1 data-db-2; {"size":3}"#;
 
-    let flags = format!("--point {backup} --on-conflict");
+    let flags = format!("--backup {backup} --on-conflict");
     let preview = restore(&shell, &format!("{flags} overwrite --dry-run")).await.success().json();
     let losses =
         Vec::from_iter(elements(&preview["plan"]).iter().filter(|it| it["data_loss"] == true));
@@ -149,7 +149,7 @@ async fn kubernetes_undo_deletes_only_what_the_restore_created() {
     let backup = shell.agent.backup().await;
     shell.run("kubectl delete sts/db cm/a cm/b cm/c secret/s0 pvc/data-db-0").await;
     settled(&shell.server).await;
-    let done = restore(&shell, &format!("--point {backup} -n shop")).await.success().json();
+    let done = restore(&shell, &format!("--backup {backup} -n shop")).await.success().json();
     assert_eq!(done["report"]["claims"]["without_data"], 1, "{done}");
 
     // `a` is replaced with an equal object, `b` gets a dependent and its dependent, and `db` is in use.

@@ -248,7 +248,7 @@ impl History<'_> {
         let _ = std::fs::remove_dir_all(shell.agent.directory().join(&self.namespace));
         let namespace = format!("-n {}", self.namespace);
         let flags = format!(
-            "--point {} --on-conflict {} {} {}",
+            "--backup {} --on-conflict {} {} {}",
             backups[self.random.usize(..backups.len())],
             self.choose(&["overwrite", "overwrite", "recreate", "skip"]),
             self.choose(&[

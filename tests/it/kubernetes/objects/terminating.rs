@@ -166,7 +166,7 @@ async fn kubernetes_errors_recommend_a_backup_from_before_the_deletion() {
         .expect("it is empty");
     agent.backup().await;
 
-    let from_good = format!("--point {good}");
+    let from_good = format!("--backup {good}");
     for flags in [
         &["-n", "shop", "--dry-run", "--point", &terminating][..],
         &["-n", "shop", "--diff", "--point", &terminating],

@@ -9,6 +9,7 @@ mod operands;
 mod own_permissions;
 mod prometheus;
 mod recreated;
+mod requests;
 mod strategic_patches;
 mod subset;
 mod transforms;

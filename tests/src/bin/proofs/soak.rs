@@ -1,7 +1,7 @@
 //! Runs the soak test in `tests::suites::load`.
 //!
-//! Exits with code 1 if a commit failed or was too slow, a node exceeded its memory limit, or
-//! memory use or the number of open files kept growing.
+//! Exits with code 1 if a commit failed or was too slow, pruning fell behind, a node exceeded its
+//! memory limit, or memory use or the number of open files kept growing.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -18,14 +18,23 @@ pub(crate) struct Arguments {
     /// Number of hostile connections
     #[arg(long, default_value_t = 1000)]
     crowd: usize,
+    /// Number of backups before that load. The default fills the feed of the `Watch` method
+    #[arg(long, default_value_t = 60_000)]
+    history: usize,
 }
 
 pub(crate) fn run(arguments: &Arguments) -> ExitCode {
     let lasts = Duration::from_secs(arguments.minutes * 60);
-    let report = load::run(LoadTestOptions { lasts, crowd: arguments.crowd, verbose: true });
-    println!("{} commits, the longest took {:?}", report.commits, report.longest);
+    let Arguments { crowd, history, .. } = *arguments;
+    let report = load::run(LoadTestOptions { lasts, crowd, history, verbose: true });
+    let (commits, longest, kept) = (report.commits, report.longest, report.kept);
+    println!(
+        "{commits} commits, the longest took {longest:?}; {kept} of {} backups kept",
+        commits + history
+    );
     report.failed.iter().take(5).for_each(|what| println!("failed: {what}"));
-    let mut good = report.failed.is_empty() && report.longest < COMMIT_MAX;
+    let mut good =
+        report.failed.is_empty() && longest < COMMIT_MAX && kept < (commits + history) / 10;
     println!("node  before  early   late   peak  after MiB; files before, early, late, after");
     for (node, held) in (1..).zip(&report.nodes) {
         let (early, late) = (held.median(2..4), held.median(8..10));
@@ -34,8 +43,7 @@ pub(crate) fn run(arguments: &Arguments) -> ExitCode {
         let memory = memory.map(|bytes| format!("{:>6}", bytes >> 20)).join(" ");
         let files = [held.before.files, early.files, late.files, held.after.files];
         println!("{node:>4} {memory}; {files:?}");
-        // Every backup committed during the run is retained and uses about a kilobyte.
-        let grown = late.memory.saturating_sub(early.memory + (report.commits as u64 * 2048));
+        let grown = late.memory.saturating_sub(early.memory);
         good &= held.peak() < MEMORY_MAX && grown <= early.memory / 10;
         good &= late.files <= early.files + early.files / 10;
     }

@@ -305,13 +305,16 @@ impl KubeServer {
     /// Resources that the server lists periodically are not counted.
     pub async fn lists(&self) -> u64 {
         const OWN: [&str; 2] = ["resource=\"leases\"", "resource=\"services\""];
+        self.requests(|it| it.contains("verb=\"LIST\"") && !OWN.iter().any(|own| it.contains(own)))
+            .await
+    }
+
+    /// Returns the number of handled requests whose labels, as in `verb="GET"`, `is_counted` accepts.
+    pub async fn requests(&self, is_counted: impl Fn(&str) -> bool) -> u64 {
         let request = http::Request::get("/metrics").body(Vec::new()).expect("a request");
         let text = self.client().request_text(request).await.expect("metrics");
         text.lines()
-            .filter(|line| {
-                line.starts_with("apiserver_request_total{") && line.contains("verb=\"LIST\"")
-            })
-            .filter(|line| !OWN.iter().any(|resource| line.contains(resource)))
+            .filter(|line| line.starts_with("apiserver_request_total{") && is_counted(line))
             .filter_map(|line| line.rsplit_once(' ')?.1.parse::<f64>().ok())
             .map(|number| {
                 #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // a count

@@ -36,7 +36,7 @@ pub enum NeuVectorCommand {
 
   # List the network rules in order
   strongroom neuvector list NV.conf.gz rules")]
-    #[command(visible_alias = "ls")]
+    #[command(alias = "ls")]
     List(read::ReadArgs),
     /// Print configuration values, with encrypted fields decrypted
     #[command(after_help = "Examples:

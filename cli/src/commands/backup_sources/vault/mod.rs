@@ -25,7 +25,7 @@ pub enum VaultCommand {
 
   # List the secrets under a path
   strongroom vault list vault.snap secret/shop --keys keys.json")]
-    #[command(visible_alias = "ls")]
+    #[command(alias = "ls")]
     List(list::ListArgs),
     /// Print a secret from a snapshot
     #[command(after_help = "Examples:

@@ -35,6 +35,7 @@ pub enum CoordinatorCommand {
     #[command(after_help = "Examples:
   # Run as a pod of the chart's StatefulSet
   strongroom coordinator up --config pod.json --dir /var/lib/strongroom/coordinator --pod-name strongroom-0")]
+    #[command(hide = true)]
     Up(up::UpArgs),
     /// Make this coordinator the only voter after quorum is permanently lost
     ///

@@ -17,13 +17,20 @@ use crate::terminal::share_entry::ShareArgs;
 #[derive(Debug, Args)]
 pub struct InitArgs {
     /// The recovery.pub file from `strongroom key init`. With --from-snapshot, pass the shares
-    /// instead (--share or --shares). If you saved the private key as a single file, you can
-    /// pass that file here in place of the shares
+    /// instead (--share or --shares)
+    #[arg(
+        long,
+        value_name = "FILE",
+        required_unless_present_any = ["recovery_key", "share", "shares"],
+        conflicts_with_all = ["recovery_key", "share", "shares"]
+    )]
+    pub recovery_pub: Option<PathBuf>,
+    /// Recovery key, if you saved it as a single file. It takes the place of the shares
+    // Scripts for earlier releases also pass recovery.pub here.
     #[arg(
         long,
         value_name = "FILE",
         env = "STRONGROOM_INIT_RECOVERY_KEY",
-        required_unless_present_any = ["share", "shares"],
         conflicts_with_all = ["share", "shares"]
     )]
     pub recovery_key: Option<PathBuf>,
@@ -90,7 +97,12 @@ pub struct InitArgs {
     pub node_name: Option<String>,
     /// Name of the first user, who gets the admin role [default: admin; with --from-snapshot,
     /// strongroom picks an unused name such as admin-2]
-    #[arg(long, value_name = "NAME", env = "STRONGROOM_INIT_OPERATOR")]
+    #[arg(
+        long = "admin",
+        alias = "operator",
+        value_name = "NAME",
+        env = "STRONGROOM_INIT_OPERATOR"
+    )]
     pub operator: Option<String>,
     /// Initialize the fleet if needed, then run the coordinator. Intended for
     /// containers
@@ -157,7 +169,7 @@ fn describe(view: &FleetInitView) -> String {
 }
 
 async fn initialize(arguments: InitArgs, context: &Context) -> Result<FleetInitView> {
-    let (key, shares) = (arguments.recovery_key, arguments.shares);
+    let (key, shares) = (arguments.recovery_key.or(arguments.recovery_pub), arguments.shares);
     let options = InitOptions {
         recovery_key: key.clone().filter(|_| !shares.are_given()),
         name: arguments.name,

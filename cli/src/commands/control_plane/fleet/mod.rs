@@ -19,7 +19,7 @@ pub enum FleetCommand {
     /// Initialize a fleet with its CA, first coordinator and first admin
     #[command(after_help = "Examples:
   # Initialize a fleet on the host of its first coordinator
-  strongroom fleet init --name prod --recovery-key recovery.pub --dir /var/lib/strongroom/coordinator --listen 10.0.0.1:7401
+  strongroom fleet init --name prod --recovery-pub recovery.pub --dir /var/lib/strongroom/coordinator --listen 10.0.0.1:7401
 
   # Recreate a lost fleet from a coordinator snapshot, prompting for the shares
   strongroom fleet init --from-snapshot prod.snapshot --shares --dir /var/lib/strongroom/coordinator --listen 10.0.0.1:7401")]

@@ -262,7 +262,7 @@ impl RecoveryPrompt for TerminalPrompt<'_> {
                      of any agent or user";
         if self.yes || !prompt::is_interactive() {
             return Err(Error::new(Code::Unauthenticated, problem).with_remedy(format!(
-                "pass the --operator-dir of an admin's login; or compare {check}, and pass it with \
+                "pass the --user-dir of an admin's login; or compare {check}, and pass it with \
                  --ca-fingerprint"
             )));
         }
@@ -342,15 +342,11 @@ fn describe(output: &RecoverOutput, fleet_args: &[String]) -> String {
         );
     }
     if let Some(agent) = &view.agent {
-        let step = match agent.needs_manifests {
-            true => "Apply its manifests as before, and run",
-            false => "To install it, run",
-        };
         let _ = writeln!(
             text,
-            "\nThe agent of {} has a token that is valid for two hours. {step}:\n\n  {}",
+            "\nThe agent of {} has a token that is valid for two hours.\n{}",
             plain(&agent.cluster),
-            agent.install_command
+            crate::views::restore::agent_next_step(agent.needs_manifests, &agent.install_command)
         );
     }
     text

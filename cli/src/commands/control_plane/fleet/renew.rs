@@ -27,7 +27,7 @@ pub struct RenewArgs {
     #[command(flatten)]
     shares: ShareArgs,
     /// Also renew the user certificate in this directory
-    #[arg(long, value_name = "DIR")]
+    #[arg(long = "renew-user", alias = "operator", value_name = "DIR")]
     pub operator: Option<PathBuf>,
 }
 

@@ -71,8 +71,8 @@ pub struct SaveArgs {
     /// Also include the backup data (bundles), which stays encrypted
     #[arg(long)]
     pub include_bundles: bool,
-    /// Limit the download to this many bytes per second. 0 means unlimited
-    #[arg(long, value_name = "BYTES", default_value_t = 0)]
+    /// Maximum download rate per second, such as 16MiB. 0 means unlimited
+    #[arg(long = "limit-rate", alias = "limit", value_name = "SIZE", default_value = "0", value_parser = crate::commands::flags::size::parse)]
     pub limit: u64,
 }
 

@@ -147,7 +147,7 @@ pub struct GrantArgs {
     #[arg(long)]
     all: bool,
     /// The output of the user's `strongroom access fingerprint`. Skips the prompt
-    #[arg(long, value_name = "HEX")]
+    #[arg(long = "user-fingerprint", alias = "fingerprint", value_name = "HEX")]
     fingerprint: Option<String>,
     #[command(flatten)]
     change: ChangeArgs,
@@ -197,7 +197,7 @@ pub struct AddSignerArgs {
     /// The user's name
     user: String,
     /// The output of the user's `strongroom access fingerprint`. Skips the prompt
-    #[arg(long, value_name = "HEX")]
+    #[arg(long = "user-fingerprint", alias = "fingerprint", value_name = "HEX")]
     fingerprint: Option<String>,
     #[command(flatten)]
     recovery: RecoveryArgs,
@@ -309,7 +309,7 @@ fn read_keys(recovery: &RecoveryArgs, context: &Context) -> Result<AccessKeys> {
     Ok(AccessKeys { personal, recovery })
 }
 
-/// Confirms a user's key with `--fingerprint` or at a prompt.
+/// Confirms a user's key with `--user-fingerprint` or at a prompt.
 fn confirm_key(key: &mut UserKey, fingerprint: Option<&str>) -> Result<()> {
     if let Some(fingerprint) = fingerprint {
         return key.confirm(fingerprint);

@@ -95,14 +95,14 @@ pub enum OperatorCommand {
 pub enum RoleArg {
     /// Can read everything, and restore if they have the cluster key or recovery key
     Viewer,
-    /// Can also protect backups from deletion, dismiss reported problems and save coordinator
+    /// Can also hold backups, clear findings and save coordinator
     /// snapshots
     Operator,
     /// Can also manage users, clusters, coordinators, keys and retention
     Admin,
 }
 
-/// Arguments of `operator add`.
+/// Arguments of `user add`.
 #[derive(Debug, Args)]
 pub struct AddArgs {
     /// Name of the user: lowercase letters, digits and hyphens
@@ -122,32 +122,32 @@ pub struct AddArgs {
     #[arg(long, value_name = "TIME", requires = "role", default_value = "2h", value_parser = datetime::parse_duration_ms)]
     pub expires: u64,
     /// The fleet's public recovery key. Enrollment fails if the coordinators report a different
-    /// public key [default: recovery.pub in --operator-dir]
-    #[arg(long, value_name = "FILE", requires = "role")]
+    /// public key [default: recovery.pub in --user-dir]
+    #[arg(long = "recovery-pub", alias = "recovery-key", value_name = "FILE", requires = "role")]
     pub recovery_key: Option<PathBuf>,
 }
 
-/// Arguments of `operator profile`.
+/// Arguments of `user profile`.
 #[derive(Debug, Args)]
 pub struct ProfileArgs {
     /// The fleet's public recovery key, which the profile pins [default: recovery.pub in
-    /// --operator-dir]
-    #[arg(long, value_name = "FILE")]
+    /// --user-dir]
+    #[arg(long = "recovery-pub", alias = "recovery-key", value_name = "FILE")]
     pub recovery_key: Option<PathBuf>,
 }
 
-/// Arguments of `operator enroll`.
+/// Arguments of `user enroll`.
 #[derive(Debug, Args)]
 pub struct EnrollArgs {
     #[command(flatten)]
     token: TokenText,
     /// Directory for operator.toml and the credentials. It must be new or empty, unless it holds
-    /// your earlier credentials [default: the --operator-dir directory]
+    /// your earlier credentials [default: the --user-dir directory]
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
 }
 
-/// Arguments of `operator limit`.
+/// Arguments of `user limit`.
 #[derive(Debug, Args)]
 pub struct LimitArgs {
     /// Name of the user
@@ -163,7 +163,7 @@ pub struct LimitArgs {
     pub unlisted: bool,
 }
 
-/// Arguments of `operator revoke`.
+/// Arguments of `user revoke`.
 #[derive(Debug, Args)]
 pub struct RevokeArgs {
     /// Name of the user, or an SSO user's email address
@@ -176,7 +176,7 @@ pub struct RevokeArgs {
     change: ChangeArgs,
 }
 
-/// The result of `operator revoke`.
+/// The result of `user revoke`.
 #[derive(Serialize)]
 struct RevokeOutput {
     #[serde(flatten)]
@@ -185,7 +185,7 @@ struct RevokeOutput {
     access: AccessEnded,
 }
 
-/// Arguments of `operator list`.
+/// Arguments of `user list`.
 #[derive(Debug, Args)]
 pub struct ListArgs {
     /// Read from any one coordinator, without a quorum; the result may be out of date

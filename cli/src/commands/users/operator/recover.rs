@@ -1,4 +1,4 @@
-//! `strongroom operator recover`: issues new admin credentials when all admins' directories are
+//! `strongroom user recover`: issues new admin credentials when all admins' directories are
 //! lost. It requires both a coordinator's files and the recovery key.
 
 use std::path::PathBuf;
@@ -13,7 +13,7 @@ use crate::commands::flags::key_args::RecoveryArgs;
 use crate::context::Context;
 use crate::environment;
 
-/// Arguments of `operator recover`.
+/// Arguments of `user recover`.
 #[derive(Debug, Args)]
 pub struct RecoverArgs {
     /// Name of the admin. Existing certificates with this name are revoked
@@ -25,7 +25,7 @@ pub struct RecoverArgs {
     #[command(flatten)]
     recovery: RecoveryArgs,
     /// Directory for operator.toml and the credentials. It must be empty or not exist [default: the
-    /// --operator-dir directory]
+    /// --user-dir directory]
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
 }

@@ -164,7 +164,7 @@ impl Login<'_> {
         {
             self.session.observer().warn(&format!(
                 "this login replaces that of {}, and keeps that user's personal key, if any. To use \
-                 two accounts, give each its own --operator-dir",
+                 two accounts, give each its own --user-dir",
                 plain(name)
             ));
         }
@@ -208,7 +208,7 @@ impl Login<'_> {
         );
         Err(Error::new(Code::AlreadyExists, message).with_remedy(
             "keep those credentials, which work while the provider is down, and pass a new \
-             directory with --operator-dir DIR",
+             directory with --user-dir DIR",
         ))
     }
 

@@ -47,7 +47,7 @@ pub(crate) fn full_path(to: &Path, path: &[u8]) -> PathBuf {
 
 /// The open, locked target directory of a restore.
 pub(crate) struct TargetTree {
-    to: PathBuf,
+    pub(crate) to: PathBuf,
     root: ConfinedRoot,
     privileges: ProcessPrivileges,
     /// Prefix of this run's temporary names.
@@ -158,6 +158,12 @@ impl TargetTree {
             Some(kept) => same(kept, &found),
             None => FileType::from_raw_mode(raw.st_mode) == FileType::Directory,
         }
+    }
+
+    /// Removes a partial file that a killed run left.
+    pub(crate) fn remove_partial_file(&self, path: &[u8]) -> Result<(), DirectoryError> {
+        let (parent, name) = self.parent(path)?;
+        rustix::fs::unlinkat(&parent, name, AtFlags::empty()).map_err(self.failed("remove", path))
     }
 
     fn changed(&self, path: &[u8]) -> DirectoryError {
@@ -287,7 +293,7 @@ impl TargetTree {
             let failed =
                 |source| DirectoryError::Observe { path: full_path(&self.to, path), source };
             let unapplied = self.unapplied_for(path).unwrap_or_default();
-            equal = content_equals(file, item, keyring).map_err(|e| failed(e.source))?
+            equal = content_equals(file, item, keyring, &[]).map_err(|e| failed(e.source))?
                 && xattrs::are_equal(item, file, &unapplied, self.privileges)
                     .map_err(|e| failed(e.source))?;
         }

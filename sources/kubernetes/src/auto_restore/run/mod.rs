@@ -10,19 +10,16 @@ use std::sync::Arc;
 
 use point::encrypt::EncryptError;
 use point::files::HomeError;
-use point::opened::{DecryptionKey, OpenedPoint, PointError};
-use point::point_store::{FleetPointStore, PointSelector, SharedStore, StoreError};
+use point::opened::{OpenedPoint, PointError};
+use point::point_store::{PointSelector, StoreError};
 use point::progress::NoProgress;
 use point::restore::{
     ConflictPolicy, Fence, ItemOutcome, ItemReport, RestoreAction, RestoreError,
     RestoreItemSelection, RestoreOptions, RestoreOutcome, RestorePlan, RestoreRun, RestoreVerdict,
     TargetReport,
 };
-use point::source::findings::send_batch;
 use point::source::{AgentBackupAccess, GuardError, GuardHost};
-use proto::ApiError;
 use proto::env::{BoxFuture, Env};
-use proto::v1::ReadPurpose;
 use proto_types::{Code, Sequence, SessionId, count};
 use tokio::runtime::Handle;
 
@@ -336,13 +333,7 @@ pub(super) async fn open(
     point: Sequence,
     env: &Env,
 ) -> Result<OpenedPoint, AutoRestoreError> {
-    let (client, cluster) = (access.client.clone(), &access.cluster_name);
-    let selector = PointSelector::Sequence(point);
-    let store = FleetPointStore::open(client, cluster, selector, ReadPurpose::Restore).await?;
-    let store: SharedStore = Arc::new(store);
-    let opener = DecryptionKey::Keyring(access.keyring.clone());
-    let mut heads = access.heads.clone();
-    Ok(OpenedPoint::open(store, &opener, &mut heads, env).await?)
+    Ok(access.open(PointSelector::Sequence(point), env).await?)
 }
 
 /// A fence that checks the Lease and the agent's epoch before each phase.
@@ -356,10 +347,7 @@ impl Fence for LeaseFence {
         Box::pin(async move {
             let renewed = self.lease.lock().await.renew().await;
             renewed.map_err(|error| error.to_string())?;
-            // Send an empty report, which the coordinators accept only from the active agent.
-            let asked =
-                send_batch(&self.access.client, self.access.epoch, Vec::new(), Vec::new()).await;
-            asked.map_err(|error: ApiError| error.to_string())
+            self.access.require_active().await.map_err(|error| error.to_string())
         })
     }
 }

@@ -82,7 +82,7 @@ pub struct KindCatalog(BTreeMap<KindName, ApiResource>);
 
 impl KindCatalog {
     /// Decodes a source's metadata. Missing or unknown data gives an empty catalog.
-    pub(crate) fn decode(metadata: &[u8]) -> Self {
+    pub fn decode(metadata: &[u8]) -> Self {
         let mut catalog = Self::default();
         let resources: Vec<ApiResource> = serde_json::from_slice(metadata).unwrap_or_default();
         resources.into_iter().for_each(|resource| catalog.add(resource));
@@ -110,6 +110,20 @@ impl KindCatalog {
     /// Returns the selection of the agent that made the backup. Older agents do not record it.
     pub(crate) fn selection(&self) -> Option<&RecordedSelection> {
         self.0.get(&KindName::new("", "Namespace"))?.selection.as_deref()
+    }
+
+    /// Describes the settings with which the agent leaves out objects, if it has any.
+    pub fn describe_selection(&self) -> Option<String> {
+        let selection = self.selection()?;
+        let settings = [
+            ("include", selection.include.join(" ")),
+            ("exclude", selection.notable_excludes().collect::<Vec<_>>().join(" ")),
+            ("labels", selection.labels.clone()),
+        ];
+        let settings = settings.iter().filter(|(_, value)| !value.is_empty());
+        let settings: Vec<String> =
+            settings.map(|(key, value)| format!("{key}: {value}")).collect();
+        (!settings.is_empty()).then(|| settings.join("; "))
     }
 
     /// Records the agent's selection.

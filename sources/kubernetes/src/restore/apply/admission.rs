@@ -21,6 +21,7 @@ use crate::objects::normalize;
 use crate::restore::plan::{KubePlan, LiveObject, PlannedObject, served};
 use crate::restore::rules::order::{self, KubeRestorePhase};
 
+const ADMISSION_GROUP: &str = "admissionregistration.k8s.io";
 /// Namespace labels and annotations that restrict or mutate Pods.
 const NAMESPACE_ADMISSION_KEYS: [&str; 2] =
     ["pod-security.kubernetes.io/enforce", "scheduler.alpha.kubernetes.io/"];
@@ -189,7 +190,7 @@ impl AdmissionScope {
             ("storage.k8s.io", _) => Self::Of(KindName::new("", "PersistentVolumeClaim")),
             ("networking.k8s.io", _) => Self::Of(KindName::new("networking.k8s.io", "Ingress")),
             ("scheduling.k8s.io", _) => Self::Of(KindName::new("", "Pod")),
-            ("admissionregistration.k8s.io", kind) => {
+            (ADMISSION_GROUP, kind) => {
                 if let Some(webhooks) = guard["webhooks"].as_array() {
                     return Self::Ruled(
                         webhooks.iter().map(|w| AdmissionRules::of(w, "rules")).collect(),
@@ -250,6 +251,31 @@ async fn list_existing(
     });
     listed.await.ok()?;
     Some(live)
+}
+
+/// Returns whether it is certain that no webhook or admission policy sees Secrets or ConfigMaps.
+pub(super) async fn ignores_plain_data(api: &KubeApi, kinds: &ServedKinds) -> bool {
+    let samples = [("Secret", "secrets"), ("ConfigMap", "configmaps")].map(|(kind, plural)| {
+        (ObjectName { kind: KindName::new("", kind), namespace: None, name: String::new() }, plural)
+    });
+    let mut is_ignored = !kinds.is_unavailable(ADMISSION_GROUP);
+    let controls = kinds.catalog().iter().map(|(kind, _)| kind);
+    for kind in controls.filter(|it| it.group == ADMISSION_GROUP && !it.kind.ends_with("Binding")) {
+        let Some(kind) = kinds.get(kind) else { return false };
+        let listed = Lister::new(api, kind, ListSelector::default()).all(|listed| {
+            let ListEvent::Object(control) = listed else { return };
+            let scope =
+                name_of(kind, &control).map(|it| AdmissionScope::of(&it, &control, |_| None));
+            is_ignored &= !samples.iter().any(|(name, plural)| {
+                let subject = AdmissionSubject { name, plural: Some(plural), labels: None };
+                scope.as_ref().is_none_or(|it| it.includes(subject))
+            });
+        });
+        if listed.await.is_err() {
+            return false;
+        }
+    }
+    is_ignored
 }
 
 fn is_admission_control(name: &ObjectName) -> bool {

@@ -43,7 +43,7 @@ use self::recreate::Dependent;
 use self::rejections::{describe_failure, explain, is_immutable};
 use super::plan::{DeletionTime, KubePlan, PlannedObject, served};
 
-use self::validation::Prediction;
+use self::validation::{PlainDataResults, Prediction};
 use self::writer::KubeObjectWriter;
 use crate::api::kinds::{ServedKind, ServedKinds};
 use crate::api::{ApiFailure, KubeApi, NO_PERMISSION};
@@ -71,6 +71,8 @@ pub(super) struct AppliedPlan {
     pub(super) kinds: ServedKinds,
     pub(super) started: Instant,
     pub(super) deletions: DeletionResults,
+    /// The number of objects that were read back.
+    pub(super) compared: u64,
 }
 
 /// Applies a plan. With `dry_run`, the server validates each object and persists nothing.
@@ -93,6 +95,7 @@ pub(super) async fn apply(
         ranges_since: OnceLock::new(),
         owned: Mutex::default(),
         earlier: RwLock::default(),
+        plain_data: PlainDataResults::default(),
     };
     let mut done: BTreeMap<usize, ObjectResult> = BTreeMap::new();
     let total = plan.objects.iter().filter(|object| object.action.writes()).count() as u64;
@@ -166,7 +169,7 @@ pub(super) async fn apply(
     work.resume_related(pause_failures, &mut done).await;
     let kinds = work.kinds.read().await.clone();
     deletions.finish(plan, &done, dry_run).await;
-    Ok(AppliedPlan { done, kinds, started, deletions })
+    Ok(AppliedPlan { done, kinds, started, deletions, compared: 0 })
 }
 
 impl AppliedPlan {
@@ -179,10 +182,9 @@ impl AppliedPlan {
         restored.map(|(index, _)| &plan.objects[*index]).collect()
     }
 
-    /// Builds the report. `compared` is the number of objects that were read back.
-    pub(super) fn report(mut self, plan: &KubePlan, compared: u64) -> TargetReport {
+    pub(super) fn report(mut self, plan: &KubePlan) -> TargetReport {
         let waves = plan.wave_of_each();
-        let mut report = TargetReport { compared, ..TargetReport::default() };
+        let mut report = TargetReport { compared: self.compared, ..TargetReport::default() };
         let waiting = self.done.iter().filter(|(_, result)| result.waits);
         let waiting: Vec<String> =
             waiting.map(|(place, _)| plan.objects[*place].backup_path()).collect();
@@ -245,6 +247,8 @@ pub(super) struct ObjectResult {
     pub(super) note: String,
     /// The expected content after the write.
     pub(super) expected: Option<(ServedKind, Arc<Zeroizing<Vec<u8>>>)>,
+    /// The content that was read back, if it is not the planned one.
+    pub(super) observed: Option<Zeroizing<Vec<u8>>>,
     /// The owner UIDs that the object was written with.
     pub(super) owners: Vec<String>,
     /// Human-readable notes on parts that were omitted, such as owner references.
@@ -269,6 +273,7 @@ impl ObjectResult {
             outcome,
             note: note.into(),
             expected: None,
+            observed: None,
             owners: Vec::new(),
             lacks: Vec::new(),
             is_unfinished: false,
@@ -296,6 +301,7 @@ pub(super) struct PlanExecutor<'a> {
     pub(super) owned: Mutex<HashMap<Option<String>, Arc<Vec<Dependent>>>>,
     /// In a dry run, the writes of the waves so far.
     pub(super) earlier: RwLock<EarlierWrites>,
+    pub(super) plain_data: PlainDataResults,
 }
 
 impl PlanExecutor<'_> {
@@ -549,8 +555,8 @@ impl PlanExecutor<'_> {
 
 /// Reads back all written and unchanged objects and compares them with the expected content. A read
 /// failure is recorded for its object, so the report of the writes is never lost.
-pub(super) async fn compare(plan: &KubePlan, applied: &mut AppliedPlan) -> u64 {
-    let AppliedPlan { done, kinds, .. } = applied;
+pub(super) async fn compare(plan: &KubePlan, applied: &mut AppliedPlan) {
+    let AppliedPlan { done, kinds, compared, .. } = applied;
     let mut places = Vec::new();
     let mut expected = Vec::new();
     for (place, result) in done.iter() {
@@ -570,6 +576,11 @@ pub(super) async fn compare(plan: &KubePlan, applied: &mut AppliedPlan) -> u64 {
         expected.push(object);
     }
     let mut looks = compare::observe(&plan.api, &expected).await;
+    for ((place, object), look) in places.iter().zip(&expected).zip(&looks) {
+        let (Some(result), Ok(look)) = (done.get_mut(place), look) else { continue };
+        let as_sent = (object.bytes != plan.objects[*place].bytes).then_some(&*object.bytes);
+        result.observed = look.live.as_ref().map(|live| &live.bytes).or(as_sent).cloned();
+    }
     server_defaults::ignore_new_defaults(
         &plan.api,
         kinds,
@@ -578,12 +589,11 @@ pub(super) async fn compare(plan: &KubePlan, applied: &mut AppliedPlan) -> u64 {
         ConflictPolicy::Skip,
     )
     .await;
-    let mut compared = 0;
     for ((place, object), look) in places.iter().zip(&expected).zip(looks) {
         let Some(result) = done.get_mut(place) else { continue };
         let (outcome, difference) = match look {
             Ok(ObjectObservation { found: LiveObjectState::Same, .. }) => {
-                compared += 1;
+                *compared += 1;
                 continue;
             }
             Ok(ObjectObservation { live: Some(live), .. }) => {
@@ -603,10 +613,9 @@ pub(super) async fn compare(plan: &KubePlan, applied: &mut AppliedPlan) -> u64 {
                 (ItemOutcome::NotCompared, format!("{did}, but cannot be read now: {cause}"))
             }
         };
-        compared += u64::from(outcome == ItemOutcome::NotEqual);
+        *compared += u64::from(outcome == ItemOutcome::NotEqual);
         result.outcome = outcome;
         let between = if result.note.is_empty() { "" } else { "; " };
         result.note = format!("{difference}{between}{}", result.note);
     }
-    compared
 }

@@ -3,19 +3,22 @@
 //! Validation runs the restore's own steps with `dryRun=All`, so the two cannot diverge.
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Mutex;
 
 use point::restore::{
     ConflictPolicy, ItemOutcome, RestoreAction, RestoreError, RestoreRun, TargetReport,
 };
-use proto_types::count;
+use proto_types::{count, lock};
 use serde_json::Value;
+use tokio::sync::OnceCell;
 
+use super::create::needs_full_response;
 use super::pause::is_patched;
 use super::rejections::describe_failure;
-use super::{AppliedPlan, ObjectResult, PlanExecutor};
+use super::{AppliedPlan, ObjectResult, PlanExecutor, admission};
 use crate::api::kinds::ServedKind;
 use crate::api::{ApiFailure, NO_PERMISSION, storage_version};
-use crate::objects::name::ObjectName;
+use crate::objects::name::{KindName, ObjectName};
 use crate::objects::normalize;
 use crate::restore::apply;
 use crate::restore::plan::{KubePlan, KubeValidation, LiveObject, PlannedObject, served};
@@ -23,6 +26,20 @@ use crate::restore::rules::{decide, schema_defaults};
 
 /// Maximum number of objects or fields that a warning names.
 const NAMES_MAX: usize = 5;
+
+/// Number of new Secrets or ConfigMaps in a namespace that the server always validates.
+const SAMPLE_SIZE: usize = 100;
+
+type KindInNamespace = (KindName, Option<String>);
+
+/// The dry runs that created unmodified Secrets and ConfigMaps. An API server has accepted their
+/// content before, so without admission controls only the kind and the namespace decide the result.
+#[derive(Default)]
+pub(crate) struct PlainDataResults {
+    /// The number of accepted objects of each kind and namespace, or `None` after a rejection.
+    accepted: Mutex<HashMap<KindInNamespace, Option<usize>>>,
+    has_no_admission: OnceCell<bool>,
+}
 
 /// The findings of a dry run for one object, in addition to its outcome and notes.
 #[derive(Default)]
@@ -57,7 +74,7 @@ pub(crate) async fn validate(
             Some(format!("you may not write any of these objects ({example})"));
     }
     plan.validation = validation;
-    Ok(TargetReport { bytes_written: 0, ..predicted.report(plan, 0) })
+    Ok(TargetReport { bytes_written: 0, ..predicted.report(plan) })
 }
 
 /// Returns one of the rejections if RBAC rejected every write.
@@ -192,7 +209,7 @@ impl PlanExecutor<'_> {
         let cause = match obstacle {
             Some(cause) => cause,
             None => {
-                let mut result = self.send_object(object).await;
+                let mut result = self.send_unless_known(object).await;
                 result.prediction.is_accepted = result.outcome != ItemOutcome::Failed;
                 let Some((attempted, failure)) = &result.prediction.rejection else {
                     return result;
@@ -215,6 +232,33 @@ impl PlanExecutor<'_> {
         if outcome != ItemOutcome::Overwritten {
             self.predict_new_uid(&object.name).await;
         }
+        result
+    }
+
+    /// Sends a dry run, unless those of equivalent objects have shown that it would succeed.
+    async fn send_unless_known(&self, object: &PlannedObject) -> ObjectResult {
+        let is_plain = object.action == RestoreAction::Create
+            && !needs_full_response(&object.name.kind)
+            && object.adapted.untransformed.is_none()
+            && object.adapted.rules.is_empty()
+            && object.owners.is_empty()
+            && object.remark.is_empty()
+            && !object.is_copy();
+        if !is_plain {
+            return self.send_object(object).await;
+        }
+        let PlainDataResults { accepted, has_no_admission } = &self.plain_data;
+        let group = (object.name.kind.clone(), object.name.namespace.clone());
+        let is_sampled = lock(accepted).get(&group).is_some_and(|it| *it >= Some(SAMPLE_SIZE));
+        let check = || admission::ignores_plain_data(self.api, &self.plan.kinds);
+        if is_sampled && *has_no_admission.get_or_init(check).await {
+            self.predict_new_uid(&object.name).await;
+            return ObjectResult::new(ItemOutcome::Created, "");
+        }
+        let result = self.send_object(object).await;
+        let mut accepted = lock(accepted);
+        let number = accepted.entry(group).or_insert(Some(0));
+        *number = number.filter(|_| result.outcome != ItemOutcome::Failed).map(|it| it + 1);
         result
     }
 

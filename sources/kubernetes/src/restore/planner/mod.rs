@@ -48,7 +48,12 @@ pub(super) async fn plan(
     point: &OpenedPoint,
     options: &KubeOptions,
 ) -> Result<KubePlan, KubeRestoreError> {
-    let api = KubeApi::connect_as(&options.connection, !options.is_automatic).await?.adaptive();
+    let by_hand = !options.is_automatic && options.user.is_none();
+    let own = KubeApi::connect_as(&options.connection, by_hand).await?.adaptive();
+    let api = match &options.user {
+        Some(user) => KubeApi::impersonate(&options.connection, user).await?.adaptive(),
+        None => own.clone(),
+    };
     let verified = VerifiedStoreSecret::selected(point, options).await?;
     let chosen = selection::select_objects(point, options, &verified)?;
     let identity = cluster_identity::check(point, options, &api, &chosen).await?;
@@ -65,7 +70,8 @@ pub(super) async fn plan(
     let KubePlan { api, kinds, objects, .. } = &mut plan;
     tokens::remove_invalid_tokens(api, kinds, objects).await;
     let classes = storage_classes::adapt(api, options, objects).await;
-    volumes::free_claims(api, kinds, objects).await;
+    // An impersonated account cannot read volumes.
+    volumes::free_claims(&own, kinds, objects).await;
     let snapshots = volume_snapshots::plan_snapshots(api, kinds, objects).await;
 
     // Decide their actions, and their order.

@@ -43,7 +43,7 @@ pub(crate) fn release_of(object: &Value) -> Option<(&str, &str)> {
 pub(crate) struct HelmRecord {
     /// The Secret or ConfigMap.
     object: Value,
-    release: Value,
+    pub(crate) release: Value,
 }
 
 impl HelmRecord {

@@ -141,6 +141,15 @@ pub fn strategic_merge_patch(
     Ok(patched)
 }
 
+/// Applies a JSON or strategic merge patch that kubectl has computed, without the kind's schema.
+pub(crate) fn apply_kubectl_patch(object: &mut Value, patch: &Value) -> Result<(), String> {
+    strategic_merge::apply(object, patch, Schema::of(&strategic_merge::implied_schema(patch)))?;
+    if object["kind"] == "Secret" {
+        encode_string_data(object);
+    }
+    Ok(())
+}
+
 /// Rejects the unknown fields that a patch added. The backup may have others, from a newer server.
 fn check_fields(before: &Value, after: &Value, schema: Schema<'_>) -> Result<(), String> {
     let added = Vec::from_iter(&schema.unknown_fields(after) - &schema.unknown_fields(before));

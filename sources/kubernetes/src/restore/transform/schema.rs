@@ -36,6 +36,10 @@ impl<'a> Schema<'a> {
         Some(Self { node: version.pointer("/schema/openAPIV3Schema")?, document })
     }
 
+    pub(super) const fn of(node: &'a Value) -> Self {
+        Self { node, document: node }
+    }
+
     pub(super) fn attribute(self, name: &str) -> &'a Value {
         &self.node[name]
     }

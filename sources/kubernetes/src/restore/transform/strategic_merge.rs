@@ -3,7 +3,7 @@
 //!
 //! The server can only patch objects that exist, and `k8s-openapi` merges without directives or deletions.
 
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use super::schema::Schema;
 use crate::objects::json_fields::{elements, text};
@@ -16,6 +16,28 @@ const DELETE_VALUES: &str = "$deleteFromPrimitiveList/";
 pub(super) fn is_directive(key: &str) -> bool {
     [PATCH, RETAIN_KEYS].contains(&key)
         || [SET_ORDER, DELETE_VALUES].iter().any(|it| key.starts_with(it))
+}
+
+/// Derives the schema that a patch from kubectl needs. kubectl sends `$setElementOrder` for every
+/// list that is to be merged, and its entries have only the merge key.
+pub(super) fn implied_schema(patch: &Value) -> Value {
+    let mut schema = json!({});
+    for element in elements(patch) {
+        json_patch::merge(&mut schema, &json!({"items": implied_schema(element)}));
+    }
+    for (key, value) in patch.as_object().into_iter().flatten() {
+        let (name, field) = match key.strip_prefix(SET_ORDER).or(key.strip_prefix(DELETE_VALUES)) {
+            Some(name) => {
+                let example = value[0].as_object().or(patch[name][0].as_object());
+                let key = example.and_then(|it| it.keys().find(|key| *key != PATCH));
+                let strategy = "x-kubernetes-patch-strategy";
+                (name, json!({strategy: "merge", "x-kubernetes-patch-merge-key": key}))
+            }
+            None => (key.as_str(), implied_schema(value)),
+        };
+        json_patch::merge(&mut schema, &json!({"properties": {name: field}}));
+    }
+    schema
 }
 
 /// Patches an object. Misplaced directives remain in it as unknown fields.

@@ -20,7 +20,6 @@ use crate::api::{ApiFailure, KubeApi};
 use crate::objects::name::ObjectName;
 use crate::objects::normalize;
 use crate::restore::KubernetesRestore;
-use crate::restore::apply::compare;
 
 /// The path prefix of the items that hold a written form.
 const WRITTEN_PREFIX: &str = "written-";
@@ -220,19 +219,15 @@ impl KubernetesRestore<'_> {
 
     /// Records the written objects that differ from the plan, for example because of server defaults
     /// or a mutating webhook.
-    pub(crate) async fn record_result(&self) -> Option<JournalRecord> {
-        let applied = self.applied.as_ref()?;
-        let written = applied.restored(&self.plan).into_iter().filter(|it| it.action.writes());
-        let written = written.filter(|it| self.plan.key_secret.as_ref() != Some(&it.name));
-        let mut written: Vec<_> = written.cloned().collect();
-        for object in &mut written {
-            object.kind = crate::restore::plan::served(&applied.kinds, object);
-            object.with_defaults = None;
-        }
+    pub(crate) fn record_result(&self) -> Option<JournalRecord> {
         let mut record = JournalRecord::default();
-        for (object, look) in written.iter().zip(compare::observe(&self.plan.api, &written).await) {
-            if let Some(live) = look.ok().and_then(|look| look.live) {
-                add_written(&mut record, &object.name, object.key, "observed", &live.bytes);
+        for (index, result) in &self.applied.as_ref()?.done {
+            let object = &self.plan.objects[*index];
+            if let Some(bytes) = &result.observed
+                && object.action.writes()
+                && self.plan.key_secret.as_ref() != Some(&object.name)
+            {
+                add_written(&mut record, &object.name, object.key, "observed", bytes);
             }
         }
         (!record.items.is_empty()).then_some(record)

@@ -1,0 +1,163 @@
+# The Restore resource, and who may use it. The agent chart installs these objects if restoreRequests.enabled is set.
+# See docs/restore-requests.md.
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: restores.strongroom.internal
+  annotations:
+    # Deleting the CRD would delete the requests, whose status names the backups that reverse them.
+    helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    kustomize.toolkit.fluxcd.io/prune: disabled
+spec:
+  group: strongroom.internal
+  scope: Namespaced
+  names: {kind: Restore, plural: restores, singular: restore, shortNames: [srrestore]}
+  versions:
+    - name: v1
+      served: true
+      storage: true
+      subresources: {status: {}}
+      additionalPrinterColumns:
+        - {name: Phase, type: string, jsonPath: .status.phase}
+        - {name: Reason, type: string, jsonPath: .status.reason}
+        - {name: Backup, type: string, jsonPath: .status.backup}
+        - {name: Previous, type: string, jsonPath: .status.previousBackup}
+        - {name: Age, type: date, jsonPath: .metadata.creationTimestamp}
+        - {name: Message, type: string, jsonPath: .status.message, priority: 1}
+      schema:
+        openAPIV3Schema:
+          description: Restore asks the strongroom agent to restore objects in this namespace from a backup. It runs at most once.
+          type: object
+          required: [spec]
+          properties:
+            spec:
+              description: The backup and the objects to restore. It cannot be changed.
+              type: object
+              x-kubernetes-validations:
+                - rule: self == oldSelf
+                  message: the spec cannot be changed; create a Restore with another name
+                - rule: "!(has(self.backup) && has(self.at))"
+                  message: set either backup or at, not both
+                - rule: self.dryRun || has(self.backup) || has(self.at)
+                  message: backup or at is required, unless dryRun is true
+                - rule: self.dryRun || has(self.expires)
+                  message: expires is required, unless dryRun is true; set it to a time within the next 24 hours
+              properties:
+                backup:
+                  description: The ID of the backup, such as harbour@12. A dry run lists IDs in status.history.
+                  type: string
+                  maxLength: 100
+                  pattern: ^[a-z0-9-]+@[0-9]+$
+                at:
+                  description: >-
+                    Selects the latest backup at or before this time, such as 2027-01-05T14:05:00Z. A dry run without
+                    backup and at uses the latest backup.
+                  type: string
+                  format: date-time
+                include:
+                  description: >-
+                    The objects to restore, each as KIND/NAME or KIND in a spelling that kubectl accepts, such as
+                    configmap/web or secrets. The default is the whole namespace.
+                  type: array
+                  minItems: 1
+                  maxItems: 100
+                  items: {type: string, maxLength: 512, pattern: "^[A-Za-z0-9.-]+(/[^/]+)?$"}
+                onConflict:
+                  description: >-
+                    The action for an object that exists with other content. With fail, nothing is restored. With skip,
+                    the object is left as it is. With overwrite, it is replaced, and status.previousBackup keeps it.
+                  type: string
+                  enum: [fail, skip, overwrite]
+                  default: fail
+                dryRun:
+                  description: Changes nothing, and reports the plan and the recent changes in the status.
+                  type: boolean
+                  default: false
+                expires:
+                  description: >-
+                    The time after which the request no longer starts, at most 24 hours ahead. It keeps a request that
+                    stays in Git from running later. Required unless dryRun is true.
+                  type: string
+                  format: date-time
+            status:
+              description: The progress and the result.
+              type: object
+              default: {phase: Pending}
+              properties:
+                phase:
+                  description: Pending, Running, or one of the results Planned (for a dry run), Succeeded and Failed.
+                  type: string
+                reason: {description: The cause of the phase in one word., type: string}
+                message: {description: The result and the next step., type: string}
+                backup: {description: The ID of the selected backup., type: string}
+                backupTime: {description: The time of the selected backup., type: string, format: date-time}
+                previousBackup:
+                  description: >-
+                    The backup with the state before the restore, which is kept for seven days if an object was
+                    overwritten. Restore from it to reverse the restore. If it is not set, nothing was changed.
+                  type: string
+                counts:
+                  description: The number of objects with each planned or actual result.
+                  type: object
+                  properties:
+                    created: {type: integer}
+                    overwritten: {type: integer}
+                    unchanged: {type: integer}
+                    skipped: {type: integer}
+                    failed: {description: Includes conflicts., type: integer}
+                objects:
+                  description: Up to 100 objects that are not unchanged. Problems come first.
+                  type: array
+                  items:
+                    type: object
+                    properties:
+                      name: {description: The object as KIND/NAME., type: string}
+                      action: {description: "Create, Overwrite, Skip, Conflict, Failed, or Delete if an operator needs that.", type: string}
+                      message: {description: The reason for the action., type: string}
+                warnings:
+                  description: Consequences and limits of the restore.
+                  type: array
+                  items: {type: string}
+                history:
+                  description: >-
+                    For a dry run, the last 20 backups up to the selected one in which the included objects changed,
+                    newest first. To undo a change, restore the backup that is listed after it.
+                  type: array
+                  items:
+                    type: object
+                    properties:
+                      backup: {description: The ID of the backup., type: string}
+                      time: {description: The time of the backup., type: string, format: date-time}
+                      changes: {description: The changes since the next entry., type: string}
+                conditions:
+                  description: Finished is True once the request has ended with any result. Succeeded tells which.
+                  type: array
+                  x-kubernetes-list-type: map
+                  x-kubernetes-list-map-keys: [type]
+                  items:
+                    type: object
+                    required: [type, status]
+                    properties:
+                      type: {type: string}
+                      status: {type: string, enum: ["True", "False", Unknown]}
+                      reason: {type: string}
+                      message: {type: string}
+                      lastTransitionTime: {type: string, format: date-time}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: strongroom-restores-admin
+  labels: {rbac.authorization.k8s.io/aggregate-to-admin: "true"}
+rules:
+  - {apiGroups: [strongroom.internal], resources: [restores], verbs: [create, delete, deletecollection, patch, update]}
+---
+# The role `view` is left out, because a plan names Secrets and their keys.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: strongroom-restores-read
+  labels: {rbac.authorization.k8s.io/aggregate-to-edit: "true"}
+rules:
+  - {apiGroups: [strongroom.internal], resources: [restores], verbs: [get, list, watch]}

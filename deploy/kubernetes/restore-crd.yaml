@@ -1,0 +1,1 @@
+../helm/strongroom-agent/files/restore-crd.yaml

@@ -1,0 +1,181 @@
+//! Finds a text in the content of an item. Performs no I/O.
+
+use base64::prelude::{BASE64_STANDARD_NO_PAD, Engine};
+use percent_encoding::percent_decode_str;
+use serde_json::Value;
+use zeroize::Zeroizing;
+
+use super::document::{DocumentBody, MASK, SecretDisplay};
+use crate::diff::fields::child_path;
+
+/// The field of a match in unstructured content.
+const WHOLE: &str = "content";
+/// How many layers of Base64 or JSON around a secret are removed. A registry password has three.
+const LAYERS_MAX: usize = 4;
+
+const VALUE_BYTES_MAX: usize = 120;
+
+/// A field that contains the text of a search.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct FieldMatch {
+    pub field: String,
+    /// The start of its first matching line, or a placeholder in a search of secret values.
+    pub value: String,
+}
+
+/// A text to find in the contents of items.
+#[derive(Clone)]
+pub struct ContentQuery {
+    text: Zeroizing<String>,
+    /// Whether secret values are searched.
+    pub secrets: SecretDisplay,
+}
+
+impl ContentQuery {
+    /// Searches everything but secret values. Case is ignored, and `name: value` matches a field.
+    pub fn public(text: &str) -> Self {
+        Self { text: text.to_lowercase().into(), secrets: SecretDisplay::Masked }
+    }
+
+    /// Searches all values, including secret and encoded ones. Case matters.
+    pub fn secret(text: &str) -> Self {
+        Self { text: text.to_owned().into(), secrets: SecretDisplay::Revealed }
+    }
+
+    /// Returns the fields that contain the text.
+    pub fn fields(&self, body: &DocumentBody) -> Vec<FieldMatch> {
+        let mut found = Vec::new();
+        match body {
+            DocumentBody::Fields(fields) => self.collect(fields, "", &String::new, &mut found),
+            DocumentBody::Text(text) => found.extend(self.find("", text, &|| WHOLE.to_owned())),
+            _ => {}
+        }
+        found
+    }
+
+    /// `path` is called only for a match, because building paths takes longer than searching.
+    fn collect(
+        &self,
+        value: &Value,
+        name: &str,
+        path: &dyn Fn() -> String,
+        found: &mut Vec<FieldMatch>,
+    ) {
+        let own = match value {
+            Value::String(text) => self.find(name, text, path),
+            Value::Object(_) | Value::Array(_) => self.find(name, "", path),
+            other => self.find(name, &other.to_string(), path),
+        };
+        if let Some(own) = own {
+            return found.push(own);
+        }
+        for (name, value) in value.as_object().into_iter().flatten() {
+            self.collect(value, name, &|| child_path(&path(), name), found);
+        }
+        for (index, element) in value.as_array().into_iter().flatten().enumerate() {
+            let key = || element["name"].as_str().map_or(index.to_string(), str::to_owned);
+            self.collect(element, name, &|| format!("{}[{}]", path(), key()), found);
+        }
+    }
+
+    fn find(&self, name: &str, value: &str, path: &dyn Fn() -> String) -> Option<FieldMatch> {
+        let text = self.text.as_str();
+        if self.secrets == SecretDisplay::Revealed {
+            let hidden =
+                || FieldMatch { field: path().replace(text, MASK), value: MASK.to_owned() };
+            return self.is_inside(value, LAYERS_MAX).then(hidden);
+        }
+        let is_match = [name, ": ", if value == MASK { "" } else { value }]
+            .concat()
+            .to_lowercase()
+            .contains(text);
+        is_match.then(|| {
+            let line = value.lines().find(|line| line.to_lowercase().contains(text));
+            let line = line.or(value.lines().next()).unwrap_or_default().trim();
+            let (shown, rest) = line.split_at(line.floor_char_boundary(VALUE_BYTES_MAX));
+            FieldMatch {
+                field: path(),
+                value: [shown, if rest.is_empty() { "" } else { "..." }].concat(),
+            }
+        })
+    }
+
+    fn is_inside(&self, value: &str, layers: usize) -> bool {
+        if value.contains(self.text.as_str()) || layers == 0 {
+            return value.contains(self.text.as_str());
+        }
+        if let Ok(json @ (Value::Object(_) | Value::Array(_))) = serde_json::from_str(value) {
+            return self.is_in_json(&json, layers - 1);
+        }
+        let unescaped = percent_decode_str(value).decode_utf8_lossy();
+        if unescaped.contains(self.text.as_str()) {
+            return true;
+        }
+        let words = value.split(|it: char| !it.is_ascii_alphanumeric() && it != '+' && it != '/');
+        let words = words.filter(|word| word.len() > self.text.len());
+        let mut decoded = words.filter_map(|word| BASE64_STANDARD_NO_PAD.decode(word).ok());
+        decoded.any(|bytes| self.is_inside(&String::from_utf8_lossy(&bytes), layers - 1))
+    }
+
+    fn is_in_json(&self, value: &Value, layers: usize) -> bool {
+        match value {
+            Value::String(text) => self.is_inside(text, layers),
+            Value::Array(elements) => elements.iter().any(|it| self.is_in_json(it, layers)),
+            Value::Object(fields) => fields.values().any(|it| self.is_in_json(it, layers)),
+            _ => false,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use base64::prelude::BASE64_STANDARD;
+    use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn public_searches_name_each_field_and_ignore_placeholders() {
+        let body = DocumentBody::Fields(json!({"replicas": 3, "data": {"db.password": MASK},
+            "containers": [{"name": "web", "image": "Nginx:1.26", "args": ["-v", "nginx"]}]}));
+        for (text, expected) in [
+            ("NGINX", &["containers[web].args[1]", "containers[web].image"][..]),
+            ("replicas: 3", &["replicas"]),
+            ("password", &[r#"data["db.password"]"#]),
+            ("args", &["containers[web].args"]),
+            ("hidden", &[]),
+        ] {
+            let found = ContentQuery::public(text).fields(&body).into_iter();
+            let mut found: Vec<String> = found.map(|it| it.field).collect();
+            found.sort();
+            assert_eq!(found, expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn secrets_are_found_under_any_encoding_and_their_successors_are_not() {
+        for seed in 0..500 {
+            let mut random = fastrand::Rng::with_seed(seed);
+            let stem: String = (0..random.usize(6..20)).map(|_| random.char(' '..='~')).collect();
+            let mut text = format!("{}{stem}2", "u:".repeat(random.usize(..3)));
+            if random.bool() {
+                text = utf8_percent_encode(&text, NON_ALPHANUMERIC).to_string();
+            }
+            for _ in 0..random.usize(..LAYERS_MAX) {
+                text = match random.u8(..3) {
+                    0 => json!({"auths": [text]}).to_string(),
+                    1 => format!("data:\n  key: {}\n", BASE64_STANDARD.encode(text)),
+                    _ => BASE64_STANDARD.encode(text),
+                };
+            }
+            let body = DocumentBody::Fields(json!({"key": text, format!("{stem}2"): "other"}));
+            assert_eq!(
+                ContentQuery::secret(&format!("{stem}2")).fields(&body),
+                [FieldMatch { field: "key".into(), value: MASK.into() }],
+                "{seed}"
+            );
+            assert!(ContentQuery::secret(&format!("{stem}3")).fields(&body).is_empty(), "{seed}");
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! Plans a restore that has the permissions of one namespace's ServiceAccount.
+
+use point::opened::OpenedPoint;
+use point::restore::{RestoreAction, RestoreError, RestoreOptions};
+
+use super::{KubeOptions, KubernetesRestore, KubernetesTarget};
+use crate::{ApiFailure, KindName, KubeApi, KubeConnection};
+
+/// Plans to restore `point`, which has only objects in the account's namespace. `agent` is a client
+/// for `connection`, and may impersonate the account.
+pub(crate) async fn plan_in_namespace<'p>(
+    agent: &KubeApi,
+    connection: &KubeConnection,
+    [namespace, account]: [&str; 2],
+    point: &'p OpenedPoint,
+    request: RestoreOptions,
+) -> Result<KubernetesRestore<'p>, RestoreError> {
+    let target = KubernetesTarget { connection: connection.clone(), ..KubernetesTarget::default() };
+    let user = Some(format!("system:serviceaccount:{namespace}:{account}"));
+    let mut restore =
+        target.plan_with(point, KubeOptions { user, ..target.options(request) }).await?;
+    let plan = &mut restore.plan;
+    // Operator rules can involve other objects, and the account may have cluster-wide permissions.
+    let deleted = plan.deletions.iter().map(|it| &it.name);
+    let paused = plan.status_pauses.iter().map(|it| &it.name);
+    let mut changed = plan.objects.iter().map(|it| &it.name).chain(deleted).chain(paused);
+    if changed.any(|name| name.namespace.as_deref() != Some(namespace)) {
+        let problem = "the restore would change an object outside its namespace";
+        return Err(ApiFailure::Invalid(problem.to_owned()).into());
+    }
+    let Some(volumes) = plan.kinds.get(&KindName::new("", "PersistentVolume")) else {
+        return Ok(restore);
+    };
+    for claim in plan.objects.iter().filter(|it| it.action == RestoreAction::Create) {
+        let Some(volume) = claim.volume() else { continue };
+        let volume = volumes.read(agent, &volumes.object(None, &volume)).await;
+        if !volume.is_ok_and(|it| it["spec"]["claimRef"]["uid"].is_null()) {
+            plan.warnings.push(format!(
+                "{} stays Pending until a cluster admin reattaches its volume, by restoring it with \
+                 the strongroom CLI",
+                claim.path
+            ));
+        }
+    }
+    Ok(restore)
+}
+
+impl KubernetesRestore<'_> {
+    /// Adds a warning to the plan.
+    pub(crate) fn warn(&mut self, warning: &str) {
+        self.plan.warnings.push(warning.to_owned());
+    }
+}

@@ -1,0 +1,236 @@
+//! Gives a namespace its own part of the backups that are open to it, and their history.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use bundle::{Item, ItemKey, ItemKind, ProofState};
+use point::history::{
+    self, BackupView, HistoryItemFilter, HistoryReader, ItemChangeKind, ItemPair,
+};
+use point::opened::{OpenedPoint, PointError};
+use point::point_store::{PointInfo, PointSelector, StoreError};
+use point::progress::NoProgress;
+use point::source::AgentBackupAccess;
+use proto::env::Env;
+use proto::v1::ListPointsRequest;
+use proto::v1::catalog_client::CatalogClient;
+use proto_types::Code;
+use serde_json::Value;
+
+use super::status::{HistoryEntry, backup_id, reference, timestamp};
+use crate::config::select::is_omitted_path;
+use crate::objects::terminating;
+use crate::{CLUSTER_ITEM, ObjectName};
+
+/// The annotation with which an admin opts in a Namespace, and names its owner.
+pub(super) const OWNER_ANNOTATION: &str = "strongroom.internal/restore-owner";
+/// Limits on the backups that one search reads, on the states that it keeps and on those that it shows.
+const BACKUPS_MAX: usize = 3000;
+const STATES_MAX: usize = 100;
+const ENTRIES_MAX: usize = 20;
+/// Maximum number of objects that an entry names.
+const NAMES_MAX: usize = 5;
+
+/// Returns the owner of a Namespace that is opted in, and is not being deleted.
+pub(super) fn owner_of(namespace: &Value) -> Option<&str> {
+    let owner = namespace["metadata"]["annotations"][OWNER_ANNOTATION].as_str();
+    owner.filter(|it| !it.is_empty() && terminating::deletion_timestamp(namespace).is_none())
+}
+
+/// The backups of one namespace under its present owner.
+pub(super) struct NamespaceBackups<'a> {
+    pub(super) access: &'a AgentBackupAccess,
+    pub(super) env: &'a Env,
+    pub(super) source: String,
+    pub(super) namespace: String,
+    pub(super) owner: String,
+    pub(super) cluster_uid: String,
+}
+
+impl NamespaceBackups<'_> {
+    /// Opens a backup, with only the objects in the namespace. Returns `None` if it does not exist or
+    /// is closed.
+    pub(super) async fn open(
+        &self,
+        selector: PointSelector,
+    ) -> Result<Option<OpenedPoint>, PointError> {
+        let point = match self.access.open(selector, self.env).await {
+            Err(error) if matches!(error.code(), Code::PointNotFound | Code::WrongKey) => {
+                return Ok(None);
+            }
+            opened => opened?,
+        };
+        let view = BackupView::of(&point, &self.with_identity(Arc::new(|_| false)));
+        let is_open = !self.open_states(&point, vec![view], None).await?.is_empty();
+        Ok(is_open.then(|| point.with_only(&*self.own_objects())))
+    }
+
+    /// Lists the open backups up to `last` in which `selected` objects changed, newest first.
+    pub(super) async fn history(
+        &self,
+        last: &OpenedPoint,
+        selected: HistoryItemFilter,
+    ) -> Result<Vec<HistoryEntry>, PointError> {
+        let own = self.own_objects();
+        let selected: HistoryItemFilter = Arc::new(move |item| own(item) && selected(item));
+        let points = self.list(last.info()).await?;
+        // The oldest backup of each series that has the same objects, owner and completeness.
+        let mut states: Vec<BackupView> = Vec::new();
+        let see = |view: BackupView| {
+            states.pop_if(|newer| {
+                self.is_complete(newer) == self.is_complete(&view)
+                    && changes(&view, newer, &|_| true).is_empty()
+            });
+            states.push(view);
+            if states.len() < STATES_MAX {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            }
+        };
+        let (reader, wanted) = (HistoryReader::of(last), self.with_identity(selected.clone()));
+        history::walk(&reader, &points, Some(&wanted), &NoProgress, see).await?;
+        let states = self.open_states(last, states, Some(points)).await?;
+        let entry = |(index, state): (usize, &BackupView)| {
+            let changes = match states.get(index + 1) {
+                Some(older) => describe(&changes(older, state, &*selected))?,
+                None => "the earliest state that was found".to_owned(),
+            };
+            let info = &state.info;
+            Some(HistoryEntry {
+                backup: backup_id(info),
+                time: timestamp(info.committed_ms),
+                changes,
+            })
+        };
+        Ok(states.iter().enumerate().filter_map(entry).take(ENTRIES_MAX).collect())
+    }
+
+    /// Returns the `views` that are open. They are sorted newest first, like the known `points`.
+    async fn open_states(
+        &self,
+        through: &OpenedPoint,
+        mut views: Vec<BackupView>,
+        points: Option<Vec<PointInfo>>,
+    ) -> Result<Vec<BackupView>, PointError> {
+        let (reader, count) = (HistoryReader::of(through), views.len());
+        // An incomplete backup may have objects of any backup since the last complete one.
+        if let Some(oldest) =
+            views.last().filter(|it| !self.is_complete(it)).map(|it| it.info.clone())
+        {
+            let points = match points {
+                Some(points) => points,
+                None => self.list(&oldest).await?,
+            };
+            let is_complete = |info: &PointInfo| {
+                let mut proofs = info.proofs.iter();
+                info.sequence < oldest.sequence
+                    && proofs.any(|it| it.source == self.source && it.state == "proved")
+            };
+            let complete = Vec::from_iter(points.into_iter().find(is_complete));
+            let wanted =
+                (&self.with_identity(Arc::new(|_| false)), history::SearchDepth::Beginning);
+            views.extend(history::search(&reader, &complete, wanted, &NoProgress).await?.seen);
+        }
+        let (mut is_previous_open, mut open) = (false, Vec::new());
+        for (index, view) in views.into_iter().enumerate().rev() {
+            is_previous_open = (is_previous_open || self.is_complete(&view))
+                && self.is_own(&reader, &view).await?;
+            open.extend((is_previous_open && index < count).then_some(view));
+        }
+        open.reverse();
+        Ok(open)
+    }
+
+    /// Returns whether a backup is of this cluster, and has the namespace with this owner.
+    async fn is_own(
+        &self,
+        reader: &HistoryReader<'_>,
+        view: &BackupView,
+    ) -> Result<bool, PointError> {
+        let keys = self.identity_keys();
+        let items: Vec<_> =
+            keys.iter().filter_map(|key| Some((&view.info, view.items.get(key)?))).collect();
+        let contents = reader.contents(&items).await?;
+        let parsed = contents.iter().flatten().filter_map(|it| serde_json::from_slice(it).ok());
+        Ok(matches!(&parsed.collect::<Vec<Value>>()[..], [cluster, namespace]
+            if cluster["kubeSystemUid"] == *self.cluster_uid && owner_of(namespace) == Some(&self.owner)))
+    }
+
+    fn is_complete(&self, view: &BackupView) -> bool {
+        view.proofs.iter().any(|it| it.source == self.source && it.state == ProofState::Proved)
+    }
+
+    fn identity_keys(&self) -> [ItemKey; 2] {
+        [CLUSTER_ITEM.to_vec(), format!("core/Namespace/{}", self.namespace).into_bytes()]
+            .map(|path| ItemKey { source: self.source.clone(), path })
+    }
+
+    fn with_identity(&self, objects: HistoryItemFilter) -> HistoryItemFilter {
+        let keys = self.identity_keys();
+        Arc::new(move |item| keys.contains(&item.key) || objects(item))
+    }
+
+    fn own_objects(&self) -> HistoryItemFilter {
+        let (source, namespace) = (self.source.clone(), Some(self.namespace.clone()));
+        Arc::new(move |item| {
+            item.kind == ItemKind::Object
+                && item.key.source == source
+                && !is_omitted_path(&item.key.path)
+                && ObjectName::parse(&item.key.path).is_some_and(|it| it.namespace == namespace)
+        })
+    }
+
+    /// Lists the backups up to `last`, newest first.
+    async fn list(&self, last: &PointInfo) -> Result<Vec<PointInfo>, StoreError> {
+        let (cluster_name, until_ms) = (last.cluster_name.clone(), last.committed_ms.as_millis());
+        let mut request = ListPointsRequest { cluster_name, until_ms, ..Default::default() };
+        let mut points = Vec::new();
+        loop {
+            let page = self.access.client.call("listing backups", |channel| {
+                let request = request.clone();
+                async move { CatalogClient::new(channel).list_points(request).await }
+            });
+            let page = page.await?;
+            for point in page.points.into_iter().filter(|it| it.sequence <= last.sequence.get()) {
+                points.push(PointInfo {
+                    bundles: Vec::new(),
+                    ..PointInfo::from_wire(last.fleet, point)?
+                });
+            }
+            if page.next_page_token.is_empty() || points.len() >= BACKUPS_MAX {
+                return Ok(points);
+            }
+            request.page_token = page.next_page_token;
+        }
+    }
+}
+
+fn changes(
+    older: &BackupView,
+    newer: &BackupView,
+    wanted: &dyn Fn(&Item) -> bool,
+) -> Vec<ItemPair> {
+    older
+        .items
+        .candidates(&newer.items)
+        .filter_map(|pair| ItemPair::of(pair, true, wanted))
+        .collect()
+}
+
+/// Names the first changes, or returns `None` if there are none.
+fn describe(changes: &[ItemPair]) -> Option<String> {
+    let name = |pair: &ItemPair| {
+        let verb = match pair.change {
+            ItemChangeKind::Added => "added",
+            ItemChangeKind::Deleted => "deleted",
+            _ => "changed",
+        };
+        format!("{verb} {}", reference(&pair.item.key.path))
+    };
+    let mut names: Vec<String> = changes.iter().take(NAMES_MAX).map(name).collect();
+    names.extend(
+        (changes.len() > NAMES_MAX).then(|| format!("and {} more", changes.len() - NAMES_MAX)),
+    );
+    (!names.is_empty()).then(|| names.join(", "))
+}

@@ -1,0 +1,409 @@
+//! Runs one request, from its claim to its final status.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bundle::Item;
+use point::history::HistoryItemFilter;
+use point::history::items::find;
+use point::opened::OpenedPoint;
+use point::patterns::Patterns;
+use point::point_store::PointSelector;
+use point::progress::NoProgress;
+use point::restore::{
+    Fence, PlannedItemView, RestoreAction, RestoreError, RestoreItemSelection, RestoreOptions,
+    RestorePlan, RestoreRun, RestoreVerdict, TargetRestore, hold, incomplete_sources,
+};
+use point::source::{AgentBackupAccess, GuardHost};
+use proto::ApiError;
+use proto::env::{BoxFuture, Env};
+use proto::v1::audit_client::AuditClient;
+use proto::v1::record_backup_use_request::Usage;
+use proto::v1::{RecordBackupUseRequest, RestoreResult, RestoreTargetKind, RestoreUse};
+use proto_types::{Code, PointName, count};
+use serde::Deserialize;
+use serde_json::Value;
+use tokio_util::sync::CancellationToken;
+
+use super::ACCOUNT;
+use super::backups::{NamespaceBackups, OWNER_ANNOTATION, owner_of};
+use super::ledger::{LedgerEntry, LedgerFile};
+use super::resource::{RequestKey, RestoreSpec, is_open};
+use super::status::{Refusal, RestoreStatus, backup_id};
+use crate::api::{NO_PERMISSION, RequestDescription};
+use crate::objects::json_fields::text;
+use crate::restore::{ObjectReference, plan_in_namespace};
+use crate::{ApiFailure, KindCatalog, KubeApi, KubeConnection, ObjectName, ServedKinds};
+
+const TIMEOUT: Duration = Duration::from_secs(600);
+/// How often, and at which interval, to check whether the objects to overwrite are backed up.
+const SAVE_CHECKS_MAX: usize = 20;
+const SAVE_INTERVAL: Duration = Duration::from_secs(3);
+
+/// What all requests of a cluster share.
+pub(super) struct RequestContext {
+    pub(super) host: Arc<dyn GuardHost>,
+    pub(super) env: Env,
+    pub(super) source: String,
+    pub(super) connection: KubeConnection,
+    pub(super) state_dir: PathBuf,
+    pub(super) ledger: LedgerFile,
+    pub(super) stop: CancellationToken,
+}
+
+impl RequestContext {
+    /// Brings a request to its final status. After an error, it must be called again.
+    pub(super) async fn serve(&self, key: &RequestKey) -> Result<(), ApiError> {
+        let of_api = |failure: ApiFailure| ApiError::new(failure.code(), failure.to_string());
+        let inactive =
+            || ApiError::new(Code::Busy, "this agent is on standby, or has no backup yet");
+        let access = self.host.access().await.ok_or_else(inactive)?;
+        access.require_active().await?;
+        let api = KubeApi::connect_agent(&self.connection).await.map_err(of_api)?;
+        let Some(request) = key.read(&api).await.map_err(of_api)?.filter(is_open) else {
+            return Ok(());
+        };
+        let job = RequestJob { context: self, access, api, key, spec: &request["spec"] };
+        // No other worker has this namespace, so an earlier attempt left a running request behind.
+        let is_interrupted = request["status"]["phase"] == "Running";
+        let mut status = match is_interrupted {
+            true => RestoreStatus::deserialize(&request["status"]).unwrap_or_default(),
+            false => RestoreStatus::running(self.env.clock.now()),
+        };
+        let version = ("resourceVersion", text(&request["metadata"]["resourceVersion"]));
+        key.write_status(&job.api, &status, version).await.map_err(of_api)?;
+        let result = match is_interrupted {
+            true => Err(Refusal::interrupted("The request was interrupted")),
+            false => tokio::time::timeout(TIMEOUT, Box::pin(job.run(&mut status)))
+                .await
+                .unwrap_or_else(|_| Err(Refusal::interrupted("The request took over ten minutes"))),
+        };
+        job.finish(status, result).await.map_err(of_api)
+    }
+}
+
+struct RequestJob<'a> {
+    context: &'a RequestContext,
+    access: AgentBackupAccess,
+    /// The agent's own client.
+    api: KubeApi,
+    key: &'a RequestKey,
+    spec: &'a Value,
+}
+
+macro_rules! internal_errors {
+    ($($error:ty),*) => {$(
+        impl From<$error> for Refusal {
+            fn from(error: $error) -> Self {
+                Self::internal(error.code(), &error)
+            }
+        }
+    )*};
+}
+internal_errors!(ApiFailure, ApiError, point::opened::PointError, point::files::HomeError);
+
+impl From<RestoreError> for Refusal {
+    fn from(error: RestoreError) -> Self {
+        match error {
+            RestoreError::NothingMatches => Self::new(
+                "NotInBackup",
+                Code::NothingMatches,
+                "The backup has no objects to restore.",
+            ),
+            RestoreError::Unfinished { source, .. } => (*source).into(),
+            RestoreError::Fenced(cause) => {
+                tracing::warn!(cause, "stopped a restore request");
+                Self::interrupted("The request was stopped")
+            }
+            error => Self::internal(error.code(), &error),
+        }
+    }
+}
+
+impl RequestJob<'_> {
+    async fn run(&self, status: &mut RestoreStatus) -> Result<(), Refusal> {
+        let RequestContext { env, ledger, .. } = self.context;
+        let backups = self.backups().await?;
+        let spec = RestoreSpec::parse(self.spec, &self.access.cluster_name, env.clock.now())?;
+        let point = backups.open(spec.backup).await?.ok_or_else(|| {
+            let message = "No such backup is available to this namespace. A backup must be of this \
+                cluster, and have the Namespace with its present owner annotation. A dry run without \
+                spec.backup and spec.at lists the recent ones.";
+            Refusal::new("BackupUnavailable", Code::PointNotFound, message)
+        })?;
+        status.set_backup(point.info());
+        let mut catalog = ServedKinds::discover(&self.api).await?.catalog().clone();
+        catalog.add_backup(&point).await?;
+        let catalog = Arc::new(catalog);
+        let filters: Vec<_> = spec.include.iter().map(|it| include_filter(it, &catalog)).collect();
+        let entry = LedgerEntry::new(&self.key.namespace, self.spec, env.clock.now());
+        match spec.expires {
+            Some(expires) => {
+                let committed = point.info().committed_ms;
+                ledger.update(env.clock.now(), |it| it.admit(&entry, committed, expires))??;
+            }
+            None => {
+                let all = filters.clone();
+                let selected = move |item: &Item| all.is_empty() || all.iter().any(|it| it(item));
+                status.history = backups.history(&point, Arc::new(selected)).await?;
+            }
+        }
+        let options = RestoreOptions {
+            choice: selection(&point, spec.include.iter().zip(&filters))?,
+            on_conflict: spec.on_conflict,
+            safety_directory: Some(self.context.state_dir.clone()),
+        };
+        for _ in 0..SAVE_CHECKS_MAX {
+            let latest = backups.open(PointSelector::Newest).await?;
+            let plan = self.plan(&point, latest.as_ref(), options.clone(), status).await?;
+            if spec.expires.is_none() {
+                return Ok(());
+            }
+            refuse_conflicts(&plan, status)?;
+            if let Some(latest) = latest.filter(|latest| plan.is_kept_in(latest)) {
+                return self.write(plan, (&point, &latest), entry, status).await;
+            }
+            tokio::time::sleep(SAVE_INTERVAL).await;
+        }
+        let message = "The restore could not be reversed, because the objects that it would overwrite \
+            were not backed up within a minute. They keep changing, or backups fail or exclude them.";
+        Err(Refusal::new("NotBackedUp", Code::Unavailable, message))
+    }
+
+    /// Returns the backups of the request's namespace, if an admin has opted it in.
+    async fn backups(&self) -> Result<NamespaceBackups<'_>, Refusal> {
+        let operation = RequestDescription { verb: "get", resource: "namespaces".to_owned() };
+        let namespace = self.api.get(&operation, "/api/v1/namespaces", &self.key.namespace).await?;
+        let owner = owner_of(&namespace).ok_or_else(|| {
+            let message = format!(
+                "Restores are not enabled for this namespace. A cluster admin enables them with the \
+                 annotation {OWNER_ANNOTATION} and a RoleBinding for the ServiceAccount {ACCOUNT}."
+            );
+            Refusal::new("NotEnabled", Code::PermissionDenied, message)
+        })?;
+        Ok(NamespaceBackups {
+            access: &self.access,
+            env: &self.context.env,
+            source: self.context.source.clone(),
+            namespace: self.key.namespace.clone(),
+            owner: owner.to_owned(),
+            cluster_uid: self.api.cluster_uid().await?,
+        })
+    }
+
+    /// Plans and validates the restore, and describes it in the status.
+    async fn plan<'p>(
+        &self,
+        point: &'p OpenedPoint,
+        latest: Option<&OpenedPoint>,
+        options: RestoreOptions,
+        status: &mut RestoreStatus,
+    ) -> Result<RestorePlan<'p>, Refusal> {
+        let (connection, account) =
+            (&self.context.connection, [self.key.namespace.as_str(), ACCOUNT]);
+        let mut objects = plan_in_namespace(&self.api, connection, account, point, options).await?;
+        // Nearly every namespace has objects that the account may not read, such as its RoleBindings.
+        // They are a problem only if they have changed.
+        let is_unchanged = |path: &[u8]| {
+            let key = bundle::ItemKey { source: self.context.source.clone(), path: path.to_vec() };
+            let [then, now] = [Some(point), latest].map(|it| find(&it?.manifest().items, &key));
+            then.zip(now).is_some_and(|(then, now)| then.same_content(now))
+        };
+        let is_forbidden = |it: &PlannedItemView<'_>| {
+            it.action == RestoreAction::Refused && it.reason.contains(NO_PERMISSION)
+        };
+        let is_blind =
+            objects.planned().all(|it| is_forbidden(&it) || it.action == RestoreAction::Skip);
+        if is_blind && objects.planned().any(|it| is_forbidden(&it)) {
+            let message = format!(
+                "The ServiceAccount {ACCOUNT} may not read any of the selected objects. A cluster \
+                 admin allows that with a RoleBinding in this namespace."
+            );
+            return Err(Refusal::new("NotEnabled", Code::PermissionDenied, message));
+        }
+        let is_hidden: Vec<bool> =
+            objects.planned().map(|it| is_forbidden(&it) && is_unchanged(it.path)).collect();
+        for (object, _) in objects.plan.objects.iter_mut().zip(is_hidden).filter(|it| it.1) {
+            object.exclude(Some(
+                "the restore may not read it, and it is unchanged in the latest backup",
+            ));
+        }
+        if incomplete_sources(point).iter().any(|it| it.source == self.context.source) {
+            objects
+                .warn("the backup is incomplete, so objects may be missing or older than its time");
+        }
+        let mut plan = RestorePlan::of(vec![Box::new(objects)]);
+        plan.validate(&RestoreRun::with_progress(Arc::new(NoProgress))).await?;
+        plan.validated_parts().for_each(|(part, it)| status.set_plan(part, it.report.as_ref()));
+        Ok(plan)
+    }
+
+    /// Records the start everywhere, and then applies the plan.
+    async fn write(
+        &self,
+        plan: RestorePlan<'_>,
+        (point, latest): (&OpenedPoint, &OpenedPoint),
+        entry: LedgerEntry,
+        status: &mut RestoreStatus,
+    ) -> Result<(), Refusal> {
+        let RequestContext { env, ledger, host, .. } = self.context;
+        if plan.needs_point() && !hold(latest).await {
+            return Err(Refusal::internal(Code::Unavailable, &"cannot hold the latest backup"));
+        }
+        self.audit(status, RestoreResult::Started, None).await?;
+        ledger.update(env.clock.now(), |it| it.entries.push(entry))?;
+        host.persist_state().await?;
+        status.previous_backup = Some(backup_id(latest.info()));
+        self.key.write_status(&self.api, status, ("uid", &self.key.uid)).await?;
+        self.key.emit(&self.api, "Started", &status.summary().unwrap_or_default(), false).await;
+        let run = RestoreRun {
+            newest: Some(latest),
+            fence: Some(self),
+            ..RestoreRun::with_progress(Arc::new(NoProgress))
+        };
+        let outcome = plan.apply(point, None, &run, None).await?;
+        let mut terminating = 0;
+        for (part, output) in outcome.plan.parts().zip(&outcome.outputs) {
+            status.set_plan(part, output.report.as_ref());
+            terminating += part.skipped_terminating().len() as u64;
+        }
+        let message = match outcome.verdict {
+            RestoreVerdict::ItemsFailed { .. } => {
+                let failed = count(status.counts.map_or(0, |it| it.failed), "object");
+                format!("Cannot restore {failed}.{}", status.example("Failed"))
+            }
+            _ if terminating > 0 => format!(
+                "Skipped {} that the backup shows as being deleted. Select an earlier backup.",
+                count(terminating, "object")
+            ),
+            RestoreVerdict::AllSkipped { .. } => {
+                format!("Every object was skipped.{}", status.example("Skip"))
+            }
+            _ => return Ok(()),
+        };
+        Err(Refusal::new("Partial", Code::Partial, message))
+    }
+
+    async fn finish(
+        &self,
+        mut status: RestoreStatus,
+        result: Result<(), Refusal>,
+    ) -> Result<(), ApiFailure> {
+        status.finish(&result, self.context.env.clock.now());
+        let code = result.as_ref().err().map(|refusal| refusal.code);
+        let outcome = if code.is_some() { RestoreResult::Failed } else { RestoreResult::Succeeded };
+        if let Err(error) = self.audit(&status, outcome, code).await {
+            tracing::warn!(%error, "the audit log may lack the result of a restore request");
+        }
+        let (request, backup, reason) = (&self.key.uid, &status.backup, &status.reason);
+        tracing::info!(
+            event = "restore_request_finished",
+            request,
+            backup,
+            reason,
+            "finished a restore request"
+        );
+        let message = match code {
+            Some(_) => "The request failed. See status.message.".to_owned(),
+            None => status.summary().unwrap_or_default(),
+        };
+        // Clients wait for the status, so it is written last.
+        self.key.emit(&self.api, reason, &message, code.is_some()).await;
+        self.key.write_status(&self.api, &status, ("uid", request)).await
+    }
+
+    /// Records the request in the audit log, with counts only (invariant K1).
+    async fn audit(
+        &self,
+        status: &RestoreStatus,
+        result: RestoreResult,
+        code: Option<Code>,
+    ) -> Result<(), ApiError> {
+        let client = &self.access.client;
+        let backup = status.backup.as_ref().and_then(|id| id.parse::<PointName>().ok());
+        let request = RecordBackupUseRequest {
+            write_id: Some(client.next_write_id()),
+            cluster_id: self.access.cluster.as_bytes().to_vec().into(),
+            sequence: backup.map_or(0, |it| it.sequence.get()),
+            usage: Some(Usage::Restore(RestoreUse {
+                targets: vec![RestoreTargetKind::Kubernetes.into()],
+                dry_run: self.spec["dryRun"] == true,
+                counts: status.counts.map(Into::into),
+                result: result.into(),
+                error_code: code.map(|code| code.as_str().to_owned()).unwrap_or_default(),
+                undo: false,
+            })),
+        };
+        let call = client.call("recording the restore in the audit log", |channel| {
+            let request = request.clone();
+            async move { AuditClient::new(channel).record_backup_use(request).await }
+        });
+        call.await.map(drop)
+    }
+}
+
+impl Fence for RequestJob<'_> {
+    fn check(&self) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async {
+            self.access.require_active().await.map_err(|error| error.to_string())?;
+            let request = self.key.read(&self.api).await.map_err(|error| error.to_string())?;
+            request.filter(is_open).map(drop).ok_or_else(|| "the request was deleted".to_owned())
+        })
+    }
+}
+
+fn refuse_conflicts(plan: &RestorePlan<'_>, status: &RestoreStatus) -> Result<(), Refusal> {
+    if let Some(example) = plan.data_loss_conflicts().first() {
+        let message = format!(
+            "The restore would delete a volume: {example}. Omit that object from spec.include, or \
+             change it yourself."
+        );
+        return Err(Refusal::new("DataLoss", Code::Conflict, message));
+    }
+    match plan.conflicts() {
+        0 => Ok(()),
+        conflicts => {
+            let message = format!(
+                "The namespace has a different version of {}.{} Set spec.onConflict to overwrite or skip.",
+                count(conflicts, "object"),
+                status.example("Conflict")
+            );
+            Err(Refusal::new("Conflict", Code::Conflict, message))
+        }
+    }
+}
+
+/// Returns the filter for one entry of `spec.include`, which is `KIND` or `KIND/NAME`.
+fn include_filter(entry: &str, catalog: &Arc<KindCatalog>) -> HistoryItemFilter {
+    let (named, kind, catalog) = (ObjectReference::parse(entry), entry.to_owned(), catalog.clone());
+    Arc::new(move |item| {
+        ObjectName::parse(&item.key.path).is_some_and(|object| {
+            let any = || ObjectReference { kind: kind.clone(), name: object.name.clone() };
+            named.clone().unwrap_or_else(any).matches(&object, &catalog)
+        })
+    })
+}
+
+/// Selects the included objects by name, as the CLI does. Each entry must match one.
+fn selection<'a>(
+    point: &OpenedPoint,
+    include: impl Iterator<Item = (&'a String, &'a HistoryItemFilter)>,
+) -> Result<RestoreItemSelection, Refusal> {
+    let mut globs = Vec::new();
+    for (entry, filter) in include {
+        let known = globs.len();
+        let items = point.manifest().items.iter().filter(|item| filter(item));
+        globs.extend(items.map(|item| point::patterns::escaped(&item.key.path)));
+        if globs.len() == known {
+            let message = format!(
+                "{} has no {entry:?} in this namespace. Check the spelling of the kind and the name. \
+                 The status.history of a dry run lists the backups in which it changed.",
+                backup_id(point.info())
+            );
+            return Err(Refusal::new("NotInBackup", Code::NothingMatches, message));
+        }
+    }
+    let include = Patterns::new(&globs).map_err(|error| Refusal::internal(error.code(), &error))?;
+    Ok(RestoreItemSelection { include, ..RestoreItemSelection::default() })
+}

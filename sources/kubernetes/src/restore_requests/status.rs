@@ -1,0 +1,273 @@
+//! The status of a request, which is all that its namespace learns. Performs no I/O.
+
+use std::collections::HashMap;
+use std::fmt::Display;
+
+use point::items::secret_objects::HELM_RECORD_PREFIX;
+use point::point_store::PointInfo;
+use point::restore::{RestoreAction, TargetReport, TargetRestore, count_outcomes};
+use proto::v1::RestoreCounts;
+use proto_types::{Code, LogTime};
+use serde::{Deserialize, Serialize};
+
+use super::ACCOUNT;
+use crate::ObjectName;
+use crate::api::NO_PERMISSION;
+
+/// Limits that keep the status far below the size limit of an object.
+const OBJECTS_MAX: usize = 100;
+const WARNINGS_MAX: usize = 20;
+const TEXT_CHARS_MAX: usize = 1000;
+
+/// The planner's advice for the CLI, and its equivalent for a request.
+const ADVICE: [(&str, &str); 4] = [
+    ("--on-conflict overwrite", "onConflict: overwrite"),
+    ("; this needs --allow-data-loss", ""),
+    ("as KIND/NAME or with --include", "in spec.include"),
+    ("with --include", "with spec.include"),
+];
+
+/// The reason why a request failed.
+#[derive(Debug)]
+pub(super) struct Refusal {
+    pub(super) reason: &'static str,
+    pub(super) code: Code,
+    message: String,
+}
+
+impl Refusal {
+    pub(super) fn new(reason: &'static str, code: Code, message: impl Into<String>) -> Self {
+        Self { reason, code, message: message.into() }
+    }
+
+    /// Logs an error whose text may describe the coordinators or other namespaces, and hides that text.
+    pub(super) fn internal(code: Code, error: &dyn Display) -> Self {
+        tracing::warn!(%code, %error, "cannot run a restore request");
+        let message =
+            format!("The agent failed with {code}. A cluster admin can find the cause in its log.");
+        Self::new("Error", code, message)
+    }
+
+    pub(super) fn interrupted(cause: &str) -> Self {
+        let message = format!(
+            "{cause}, and is not resumed. To complete it, create a request with another spec.expires."
+        );
+        Self::new("Interrupted", Code::Unavailable, message)
+    }
+}
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct RestoreStatus {
+    pub(super) phase: String,
+    pub(super) reason: String,
+    message: String,
+    pub(super) backup: Option<String>,
+    backup_time: Option<String>,
+    /// Set before the first write.
+    pub(super) previous_backup: Option<String>,
+    pub(super) counts: Option<ObjectCounts>,
+    objects: Vec<ObjectStatus>,
+    warnings: Vec<String>,
+    pub(super) history: Vec<HistoryEntry>,
+    conditions: Vec<serde_json::Value>,
+}
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) struct ObjectCounts {
+    created: u64,
+    overwritten: u64,
+    unchanged: u64,
+    skipped: u64,
+    pub(super) failed: u64,
+}
+
+impl From<ObjectCounts> for RestoreCounts {
+    fn from(
+        ObjectCounts { created, overwritten, unchanged, skipped, failed }: ObjectCounts,
+    ) -> Self {
+        Self { created, overwritten, unchanged, skipped, failed }
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct ObjectStatus {
+    name: String,
+    action: String,
+    message: String,
+}
+
+/// A backup in which the selected objects differ from the previous entry.
+#[derive(Serialize, Deserialize)]
+pub(super) struct HistoryEntry {
+    pub(super) backup: String,
+    pub(super) time: String,
+    pub(super) changes: String,
+}
+
+/// Formats a time as Kubernetes does.
+pub(super) fn timestamp(time: LogTime) -> String {
+    let time = i64::try_from(time.as_millis()).ok();
+    let time = time.and_then(|it| jiff::Timestamp::from_millisecond(it).ok());
+    time.unwrap_or(jiff::Timestamp::MAX).strftime("%FT%TZ").to_string()
+}
+
+pub(super) fn backup_id(info: &PointInfo) -> String {
+    format!("{}@{}", info.cluster_name, info.sequence)
+}
+
+/// Returns an object's name as kubectl prints it, and as `spec.include` accepts it.
+pub(super) fn reference(path: &[u8]) -> String {
+    let Some(ObjectName { kind, name, .. }) = ObjectName::parse(path) else { return String::new() };
+    let separator = if kind.group.is_empty() { "" } else { "." };
+    format!("{}{separator}{}/{name}", kind.kind.to_lowercase(), kind.group)
+}
+
+/// Adapts a text of the planner, which is written for the CLI.
+fn for_team(text: &str) -> String {
+    let text = ADVICE.iter().fold(text.to_owned(), |text, (flag, field)| text.replace(flag, field));
+    let mut text: String = text.chars().take(TEXT_CHARS_MAX).collect();
+    if text.contains(" --") {
+        text += " (with the strongroom CLI, which a cluster admin can run)";
+    }
+    text
+}
+
+impl RestoreStatus {
+    pub(super) fn running(now: LogTime) -> Self {
+        let mut status = Self::default();
+        status.set_phase("Running", "Running", "The request is running.".to_owned(), now);
+        status
+    }
+
+    pub(super) fn set_backup(&mut self, info: &PointInfo) {
+        (self.backup, self.backup_time) =
+            (Some(backup_id(info)), Some(timestamp(info.committed_ms)));
+    }
+
+    /// Describes the plan, with the predicted or the actual `report`. Problems come first.
+    pub(super) fn set_plan(&mut self, plan: &dyn TargetRestore, report: Option<&TargetReport>) {
+        let mut counts = RestoreCounts::default();
+        count_outcomes(&mut counts, plan, report);
+        let RestoreCounts { created, overwritten, unchanged, skipped, failed } = counts;
+        self.counts = Some(ObjectCounts { created, overwritten, unchanged, skipped, failed });
+        let reported = report.iter().flat_map(|it| &it.items).filter(|it| it.outcome.is_bad());
+        let mut failures: HashMap<&[u8], &str> =
+            reported.map(|it| (it.path.as_bytes(), it.note.as_str())).collect();
+        let object = |path: &[u8], action: &str, message: &str| ObjectStatus {
+            name: reference(path),
+            action: action.to_owned(),
+            message: for_team(message),
+        };
+        let mut objects = Vec::new();
+        for item in plan.planned() {
+            let (action, message) = match (item.action, failures.remove(item.path)) {
+                (RestoreAction::Conflict, _) => ("Conflict", item.reason),
+                (_, Some(note)) => ("Failed", note),
+                (RestoreAction::Refused, _) => ("Failed", item.reason),
+                (RestoreAction::Create, _) => ("Create", item.reason),
+                (RestoreAction::Overwrite | RestoreAction::Adjust, _) => ("Overwrite", item.reason),
+                (RestoreAction::Skip, _) => ("Skip", item.reason),
+                (RestoreAction::Unchanged, _) => continue,
+            };
+            objects.push(object(item.path, action, message));
+        }
+        for extra in plan.extras() {
+            let failure = failures.remove(extra.path.as_bytes()).map(|note| ("Failed", note));
+            let (action, message) = failure.unwrap_or(("Delete", &extra.reason));
+            objects.push(object(extra.path.as_bytes(), action, message));
+        }
+        let order = ["Failed", "Conflict", "Delete", "Overwrite", "Create", "Skip"];
+        objects.sort_by_key(|it| order.iter().position(|action| *action == it.action));
+        let omitted = objects.len().saturating_sub(OBJECTS_MAX);
+        objects.truncate(OBJECTS_MAX);
+        let omitted = (omitted > 0).then(|| format!("status.objects omits {omitted} more objects"));
+        let notes = report.iter().flat_map(|it| it.missing_data.iter().chain(&it.notes)).cloned();
+        // A request cannot free a volume for its PVC.
+        let is_pending = plan.warnings().iter().any(|it| it.contains("stays Pending"));
+        let notes = notes.filter(|it| !is_pending || !it.contains("reattached to"));
+        let warnings = omitted.into_iter().chain(notes).chain(plan.unvalidated_reason());
+        let warnings = warnings.chain(plan.warnings()).take(WARNINGS_MAX);
+        (self.objects, self.warnings) = (objects, warnings.map(|it| for_team(&it)).collect());
+    }
+
+    /// Returns the counts as a sentence, if there is a plan.
+    pub(super) fn summary(&self) -> Option<String> {
+        let ObjectCounts { created, overwritten, unchanged, skipped, failed } = self.counts?;
+        let backup = self.backup.as_ref()?;
+        Some(
+            match self.previous_backup.is_some()
+                && self.phase != "Running"
+                && self.reason != "Interrupted"
+            {
+                true => format!(
+                    "Restored from {backup}: {created} created, {overwritten} overwritten, {unchanged} \
+                 unchanged, {skipped} skipped, {failed} failed."
+                ),
+                false => format!(
+                    "Plan for {backup}: {created} to create, {overwritten} to overwrite, {unchanged} \
+                 unchanged, {skipped} to skip, {failed} with problems."
+                ),
+            },
+        )
+    }
+
+    /// Describes the first object with this action.
+    pub(super) fn example(&self, action: &str) -> String {
+        let Some(it) = self.objects.iter().find(|it| it.action == action) else {
+            return String::new();
+        };
+        let advice = match it.message.contains(NO_PERMISSION) {
+            true => format!(
+                " A restore has the permissions of this namespace's ServiceAccount {ACCOUNT}."
+            ),
+            false => String::new(),
+        };
+        format!(" For example, {}: {}.{advice}", it.name, it.message)
+    }
+
+    /// Sets the final phase.
+    pub(super) fn finish(&mut self, result: &Result<(), Refusal>, now: LogTime) {
+        let (phase, reason) = match result {
+            Ok(()) if self.previous_backup.is_some() => ("Succeeded", "Restored"),
+            Ok(()) => ("Planned", "DryRun"),
+            Err(refusal) => ("Failed", refusal.reason),
+        };
+        (self.phase, self.reason) = (phase.to_owned(), reason.to_owned());
+        let mut sentences = vec![match result {
+            Ok(()) => self.summary().unwrap_or_default(),
+            Err(refusal) => for_team(&refusal.message),
+        }];
+        if !self.warnings.is_empty() {
+            sentences.push("See status.warnings.".to_owned());
+        }
+        let is_untouched = result.is_ok() && self.objects.iter().all(|it| it.action == "Skip");
+        let has_release = self.objects.iter().any(|it| it.name.contains(HELM_RECORD_PREFIX));
+        sentences.push(match self.previous_backup.as_ref().filter(|_| !is_untouched) {
+            None => "Nothing was changed.".to_owned(),
+            Some(backup) if has_release => format!(
+                "To reverse it, restore {backup} without spec.include, which rolls Helm releases back \
+                 too. Then delete the created objects, except Helm's release records."
+            ),
+            Some(backup) => format!(
+                "To reverse it, restore the overwritten objects from {backup}, and delete the \
+                 created ones."
+            ),
+        });
+        self.set_phase(phase, reason, sentences.join(" "), now);
+    }
+
+    fn set_phase(&mut self, phase: &str, reason: &str, message: String, now: LogTime) {
+        let (finished, succeeded) = match phase {
+            "Running" => ("False", "Unknown"),
+            "Failed" => ("True", "False"),
+            _ => ("True", "True"),
+        };
+        let condition = |(kind, status): (&str, &str)| {
+            serde_json::json!({"type": kind, "status": status, "reason": reason, "message": message,
+                "lastTransitionTime": timestamp(now)})
+        };
+        self.conditions = [("Finished", finished), ("Succeeded", succeeded)].map(condition).into();
+        (self.phase, self.reason, self.message) = (phase.to_owned(), reason.to_owned(), message);
+    }
+}
