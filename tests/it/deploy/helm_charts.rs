@@ -128,6 +128,8 @@ fn helm_chart_versions_equal_the_cargo_version() {
         assert_eq!(metadata["version"], env!("CARGO_PKG_VERSION"), "{chart}");
         assert_eq!(metadata["appVersion"], env!("CARGO_PKG_VERSION"), "{chart}");
     }
+    let job = read(&workspace().join("deploy/kubernetes/restore-job.yaml"));
+    assert!(job.contains(concat!("image: strongroom:", env!("CARGO_PKG_VERSION"))));
 }
 
 #[tests::second_tier]
