@@ -11,26 +11,34 @@ use tokio::process::Command;
 
 /// Variables that override the kubeconfig, and could send a client to a live cluster.
 const OVERRIDING_VARIABLES: &str = "KUBERNETES_MASTER HELM_KUBEAPISERVER HELM_KUBECAFILE \
-    HELM_KUBECONTEXT HELM_KUBETLS_SERVER_NAME HELM_KUBETOKEN BASH_ENV";
+    HELM_KUBECONTEXT HELM_KUBETLS_SERVER_NAME HELM_KUBETOKEN";
 
 const PIN: &str = r#"[ "${KUBECONFIG-}" = "$STRONGROOM_OPEN/kubeconfig" ] ||
     (KUBECONFIG=) 2>/dev/null || { echo 'error: a startup file made KUBECONFIG read-only' >&2; exit 1; }
 [ "${KUBECONFIG-}" = "$STRONGROOM_OPEN/kubeconfig" ] || export KUBECONFIG="$STRONGROOM_OPEN/kubeconfig"
-export KUBECACHEDIR="$STRONGROOM_OPEN/cache"
+export KUBECACHEDIR="$STRONGROOM_OPEN/cache" BASH_ENV="$STRONGROOM_OPEN/bashenv"
 unset {VARIABLES}
-unalias bash 2>/dev/null || :
-bash() { command bash --rcfile "$STRONGROOM_OPEN/bashrc" "$@"; }
+alias exec='exec ' bash='bash --rcfile "$STRONGROOM_OPEN/bashrc"'
 case ${PS1-} in *"($STRONGROOM_BACKUP) "*) ;; *) PS1="($STRONGROOM_BACKUP) ${PS1-}" ;; esac
 "#;
 const SOURCE_PIN: &str = r#". "$STRONGROOM_OPEN/pin.sh""#;
+/// The trap runs after the user sources a file, which may have replaced the prompt hook.
 const BASH: &str = r#"[ ! -f ~/.bashrc ] || . ~/.bashrc
-. "$STRONGROOM_OPEN/pin.sh"
-if [ "${#PROMPT_COMMAND[@]}" -gt 1 ]; then
-    PROMPT_COMMAND+=('. "$STRONGROOM_OPEN/pin.sh"')
-else
-    PROMPT_COMMAND+=$'\n''. "$STRONGROOM_OPEN/pin.sh"'
-fi
+_strongroom_pin() {
+    . "$STRONGROOM_OPEN/pin.sh"
+    if [[ ${PROMPT_COMMAND[*]-} = *'. "$STRONGROOM_OPEN/pin.sh"' ]]; then
+        :
+    elif [ "${#PROMPT_COMMAND[@]}" -gt 1 ]; then
+        PROMPT_COMMAND+=('. "$STRONGROOM_OPEN/pin.sh"')
+    else
+        PROMPT_COMMAND+=$'\n''. "$STRONGROOM_OPEN/pin.sh"'
+    fi
+}
+_strongroom_pin
+trap _strongroom_pin RETURN
 "#;
+/// Runs after the profile of `bash -lc`.
+const BASH_ENV: &str = r#"! shopt -q login_shell || . "$STRONGROOM_OPEN/pin.sh""#;
 /// Replaces each of zsh's startup files.
 const ZSH: &str = r#"ZDOTDIR=${STRONGROOM_ZDOTDIR:-$HOME}
 [[ ! -f $ZDOTDIR/{FILE} ]] || source "$ZDOTDIR/{FILE}"
@@ -42,6 +50,7 @@ precmd_functions=(${precmd_functions:#_strongroom_pin} _strongroom_pin)
 const FISH: &str = r#"function _strongroom_pin --on-event fish_prompt --on-event fish_preexec
     set -gx KUBECONFIG $STRONGROOM_OPEN/kubeconfig
     set -gx KUBECACHEDIR $STRONGROOM_OPEN/cache
+    set -gx BASH_ENV $STRONGROOM_OPEN/bashenv
     for name in {VARIABLES}; set -q $name; and set -gu $name; end
     functions -q _strongroom_prompt; and return
     functions -c fish_prompt _strongroom_prompt
@@ -57,6 +66,7 @@ pub(crate) fn command(words: &[OsString], directory: &Path, label: &str) -> io::
     };
     write("pin.sh", PIN)?;
     write("bashrc", BASH)?;
+    write("bashenv", BASH_ENV)?;
     for name in [".zshenv", ".zprofile", ".zshrc", ".zlogin"] {
         write(name, &ZSH.replace("{FILE}", name))?;
     }
@@ -86,7 +96,7 @@ pub(crate) fn command(words: &[OsString], directory: &Path, label: &str) -> io::
     command.env("STRONGROOM_ZDOTDIR", own_files.unwrap_or_default()).env("ZDOTDIR", directory);
     let others = variable("XDG_DATA_DIRS").unwrap_or("/usr/local/share:/usr/share".into());
     command.env("XDG_DATA_DIRS", [directory.into(), others].join(&*OsString::from(":")));
-    command.env("PROMPT_COMMAND", SOURCE_PIN);
+    command.env("PROMPT_COMMAND", SOURCE_PIN).env("BASH_ENV", directory.join("bashenv"));
     for name in OVERRIDING_VARIABLES.split(' ') {
         command.env_remove(name);
     }

@@ -239,7 +239,10 @@ async fn kubernetes_open_answers_like_the_api_server() {
     shell.write(".config/fish/config.fish", &format!("set -gx KUBECONFIG {live}"));
     for (program, bashrc) in [
         ("bash", "PROMPT_COMMAND=live"),
-        ("bash", "PROMPT_COMMAND=live # nested"),
+        // The user first types the command in the comment.
+        ("bash", "PROMPT_COMMAND=live # bash"),
+        ("bash", "PROMPT_COMMAND=live # exec bash"),
+        ("bash", "PROMPT_COMMAND=live # . ~/.bashrc"),
         ("zsh", ""),
         ("fish", ""),
         ("bash", "exec zsh"),
@@ -249,7 +252,7 @@ async fn kubernetes_open_answers_like_the_api_server() {
         shell.write(".bashrc", &format!("{hook}; {bashrc}"));
         let mut session = Command::new("bash");
         session.args(["-c", IN_TERMINAL, program]);
-        session.env("FIRST", if bashrc.ends_with("nested") { "bash" } else { "true" });
+        session.env("FIRST", bashrc.split_once("# ").map_or("true", |it| it.1));
         let open = test.command(&agent.cli, &backup, "");
         session.arg(open.get_program()).args(open.get_args());
         let mut session = test.with_environment(session);
@@ -259,6 +262,10 @@ async fn kubernetes_open_answers_like_the_api_server() {
         let expected = [format!("({backup}) "), format!("context={backup}")];
         assert_mentions(&screen, &expected.each_ref().map(String::as_str));
     }
+    shell.write(".bash_profile", &hook);
+    let mut login = test.command(&agent.cli, &backup, "");
+    login.args(["--", "bash", "-lc", "echo $KUBECONFIG"]);
+    assert_mentions(Cli::finish(login).await.success().stdout, &[text(&test.temporary)]);
     test.assert_clean();
 
     // Without a command, the shell reads the script from standard input.
