@@ -40,7 +40,7 @@ pub struct FindArgs {
     /// Part of a name, a glob or KIND/NAME, in any letter case. If you pass several, all must match
     #[arg(value_name = "PATTERN")]
     pattern: Vec<String>,
-    /// Show only items that contain or contained this text, in any letter case; - reads a line from
+    /// Show only items that contain or contained this text, in any letter case; - reads it from
     /// standard input
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     content: Option<String>,
@@ -76,14 +76,14 @@ impl FindArgs {
     fn content_query(&self) -> Result<Option<ContentQuery>> {
         let text = match self.content.as_deref() {
             None => return Ok(None),
-            Some("-") => prompt::secret_line("text to find: ")?,
+            Some("-") => prompt::secret_text("text to find: ")?,
             Some(_) if self.include_secrets => {
                 return Err(Error::usage("other users can see a secret on the command line")
                     .with_remedy("pass `--content -`, and give the text on standard input"));
             }
             Some(text) => text.to_owned().into(),
         };
-        match text.trim_start_matches('\u{feff}') {
+        match text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']) {
             text if text.trim().is_empty() => Err(Error::usage("the text of --content is empty")),
             text if self.include_secrets => Ok(Some(ContentQuery::secret(text))),
             text => Ok(Some(ContentQuery::public(text))),
@@ -168,7 +168,7 @@ fn no_match_error(
         let message = format!("no searched item{among} contains the text in any kept backup");
         return Error::new(Code::NothingMatches, message).with_remedy(match arguments.include_secrets {
             true => "read any notes about skipped items, and check the letter case",
-            false => "Secrets, Vault and Consul were not searched. To include them, pass `--content - --include-secrets`",
+            false => "Secrets, keys, Vault and Consul were not searched. To include them, pass `--content - --include-secrets`",
         });
     }
     let cluster = words().find(|word| clusters.iter().any(|it| it.cluster == *word));

@@ -1,7 +1,7 @@
 //! Asks for confirmations and passphrases on the terminal.
 
 use std::fs::File;
-use std::io::{BufRead, BufReader, IsTerminal, Write};
+use std::io::{BufRead, BufReader, IsTerminal, Read, Write};
 
 use client::{Error, Result};
 use proto_types::Code;
@@ -76,9 +76,18 @@ pub(super) fn hidden(prompt: &str) -> Result<Zeroizing<String>> {
     rpassword::prompt_password(prompt).map(Zeroizing::new).map_err(unreadable)
 }
 
-/// Reads one line of standard input, without echo if that is a terminal.
-pub(crate) fn secret_line(prompt: &str) -> Result<Zeroizing<String>> {
-    if std::io::stdin().is_terminal() { hidden(prompt) } else { read_line() }
+/// Reads all of standard input, or one line without echo if that is a terminal.
+pub(crate) fn secret_text(prompt: &str) -> Result<Zeroizing<String>> {
+    const BYTES_MAX: usize = 64 << 10;
+    if is_interactive() {
+        return hidden(prompt);
+    }
+    let mut text = Zeroizing::new(String::with_capacity(BYTES_MAX));
+    std::io::stdin().take(BYTES_MAX as u64).read_to_string(&mut text).map_err(unreadable)?;
+    if text.len() == BYTES_MAX {
+        return Err(Error::usage("expected less than 64 KiB on standard input"));
+    }
+    Ok(text)
 }
 
 /// Returns the passphrase from the environment, if it is set there.

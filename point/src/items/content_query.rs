@@ -1,5 +1,7 @@
 //! Finds a text in the content of an item. Performs no I/O.
 
+use std::collections::BTreeSet;
+
 use base64::prelude::{BASE64_STANDARD_NO_PAD, Engine};
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
@@ -27,6 +29,8 @@ pub struct FieldMatch {
 #[derive(Clone)]
 pub struct ContentQuery {
     text: Zeroizing<String>,
+    /// For `name: "value"`, the text without the quotes of YAML or JSON.
+    unquoted: Option<String>,
     /// Whether secret values are searched.
     pub secrets: SecretDisplay,
 }
@@ -34,12 +38,14 @@ pub struct ContentQuery {
 impl ContentQuery {
     /// Searches everything but secret values. Case is ignored, and `name: value` matches a field.
     pub fn public(text: &str) -> Self {
-        Self { text: text.to_lowercase().into(), secrets: SecretDisplay::Masked }
+        let text = text.to_lowercase();
+        let unquoted = text.contains(": ").then(|| text.replace(['"', '\''], ""));
+        Self { text: text.into(), unquoted, secrets: SecretDisplay::Masked }
     }
 
     /// Searches all values, including secret and encoded ones. Case matters.
     pub fn secret(text: &str) -> Self {
-        Self { text: text.to_owned().into(), secrets: SecretDisplay::Revealed }
+        Self { text: text.to_owned().into(), unquoted: None, secrets: SecretDisplay::Revealed }
     }
 
     /// Returns the fields that contain the text.
@@ -85,10 +91,9 @@ impl ContentQuery {
                 || FieldMatch { field: path().replace(text, MASK), value: MASK.to_owned() };
             return self.is_inside(value, LAYERS_MAX).then(hidden);
         }
-        let is_match = [name, ": ", if value == MASK { "" } else { value }]
-            .concat()
-            .to_lowercase()
-            .contains(text);
+        let field = [name, ": ", if value == MASK { "" } else { value }].concat().to_lowercase();
+        let is_match =
+            self.is_in(&field) || self.unquoted.as_ref().is_some_and(|it| field.contains(it));
         is_match.then(|| {
             let line = value.lines().find(|line| line.to_lowercase().contains(text));
             let line = line.or(value.lines().next()).unwrap_or_default().trim();
@@ -100,20 +105,33 @@ impl ContentQuery {
         })
     }
 
+    /// The lines of a text such as a private key match with any indentation and line endings.
+    fn is_in(&self, value: &str) -> bool {
+        match self.text.contains('\n') {
+            true => self.text.lines().all(|line| value.contains(line.trim())),
+            false => value.contains(self.text.as_str()),
+        }
+    }
+
     fn is_inside(&self, value: &str, layers: usize) -> bool {
-        if value.contains(self.text.as_str()) || layers == 0 {
-            return value.contains(self.text.as_str());
+        if self.is_in(value) || layers == 0 {
+            return self.is_in(value);
         }
         if let Ok(json @ (Value::Object(_) | Value::Array(_))) = serde_json::from_str(value) {
             return self.is_in_json(&json, layers - 1);
         }
         let unescaped = percent_decode_str(value).decode_utf8_lossy();
-        if unescaped.contains(self.text.as_str()) {
+        if self.is_in(&unescaped) {
             return true;
         }
-        let words = value.split(|it: char| !it.is_ascii_alphanumeric() && it != '+' && it != '/');
-        let words = words.filter(|word| word.len() > self.text.len());
-        let mut decoded = words.filter_map(|word| BASE64_STANDARD_NO_PAD.decode(word).ok());
+        // Base64 may be wrapped, or use the URL-safe alphabet.
+        let unwrapped: String = value.lines().map(str::trim).collect();
+        let standard = value.replace('-', "+").replace('_', "/");
+        let is_separator = |it: char| !it.is_ascii_alphanumeric() && it != '+' && it != '/';
+        let words =
+            [value, &unwrapped, &standard].into_iter().flat_map(|it| it.split(is_separator));
+        let words: BTreeSet<&str> = words.filter(|word| word.len() > self.text.len()).collect();
+        let mut decoded = words.iter().filter_map(|word| BASE64_STANDARD_NO_PAD.decode(word).ok());
         decoded.any(|bytes| self.is_inside(&String::from_utf8_lossy(&bytes), layers - 1))
     }
 
@@ -129,7 +147,7 @@ impl ContentQuery {
 
 #[cfg(test)]
 mod tests {
-    use base64::prelude::BASE64_STANDARD;
+    use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE};
     use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
     use serde_json::json;
 
@@ -141,6 +159,7 @@ mod tests {
             "containers": [{"name": "web", "image": "Nginx:1.26", "args": ["-v", "nginx"]}]}));
         for (text, expected) in [
             ("NGINX", &["containers[web].args[1]", "containers[web].image"][..]),
+            ("image: \"nginx:1.26\"", &["containers[web].image"]),
             ("replicas: 3", &["replicas"]),
             ("password", &[r#"data["db.password"]"#]),
             ("args", &["containers[web].args"]),
@@ -154,6 +173,15 @@ mod tests {
     }
 
     #[test]
+    fn a_text_of_several_lines_needs_all_of_them() {
+        let body = DocumentBody::Fields(
+            json!({"leaked": "key: |\n  BEGIN\n  one\n  END\n", "other": "BEGIN\ntwo\nEND"}),
+        );
+        let found = ContentQuery::secret("BEGIN\r\none\r\nEND").fields(&body);
+        assert_eq!(found, [FieldMatch { field: "leaked".into(), value: MASK.into() }]);
+    }
+
+    #[test]
     fn secrets_are_found_under_any_encoding_and_their_successors_are_not() {
         for seed in 0..500 {
             let mut random = fastrand::Rng::with_seed(seed);
@@ -163,9 +191,15 @@ mod tests {
                 text = utf8_percent_encode(&text, NON_ALPHANUMERIC).to_string();
             }
             for _ in 0..random.usize(..LAYERS_MAX) {
-                text = match random.u8(..3) {
+                text = match random.u8(..5) {
                     0 => json!({"auths": [text]}).to_string(),
                     1 => format!("data:\n  key: {}\n", BASE64_STANDARD.encode(text)),
+                    2 => BASE64_URL_SAFE.encode(text),
+                    3 => {
+                        let mut wrapped = BASE64_STANDARD.encode(text);
+                        wrapped.insert_str(4, "\r\n  ");
+                        wrapped
+                    }
                     _ => BASE64_STANDARD.encode(text),
                 };
             }

@@ -2,8 +2,9 @@
 //! the sequence. Performs no I/O.
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 
-use bundle::{Item, ItemKey, Proof, ProofState};
+use bundle::{Item, ItemKey, Proof, ProofState, SourceMetadata};
 use point::history::item_comparison::have_same_keys;
 use point::history::items::find;
 use point::history::{BackupView, HistoryItemFilter, ItemChangeKind, ItemPair, LayeredItems};
@@ -68,6 +69,8 @@ pub struct Timeline {
     pub points: Vec<TimelinePoint>,
     /// The steps in which a selected item changed, newest first.
     pub steps: Vec<TimelineStep>,
+    /// The metadata of the sources, each time that it changed, newest first.
+    pub metadata: Vec<Arc<SourceMetadata>>,
     oldest: LayeredItems,
     wanted: HistoryItemFilter,
 }
@@ -75,11 +78,23 @@ pub struct Timeline {
 impl Timeline {
     /// Creates an empty timeline.
     pub fn new(wanted: HistoryItemFilter) -> Self {
-        Self { points: Vec::new(), steps: Vec::new(), oldest: LayeredItems::default(), wanted }
+        Self {
+            points: Vec::new(),
+            steps: Vec::new(),
+            metadata: Vec::new(),
+            oldest: LayeredItems::default(),
+            wanted,
+        }
     }
 
     /// Adds a backup that is older than all added so far.
-    pub fn add_older(&mut self, BackupView { info, items, proofs, predecessor, .. }: BackupView) {
+    pub fn add_older(
+        &mut self,
+        BackupView { info, items, proofs, predecessor, metadata }: BackupView,
+    ) {
+        if self.metadata.last() != Some(&metadata) {
+            self.metadata.push(metadata);
+        }
         if let Some(newer) = self.points.last() {
             let has_same_keys = have_same_keys(&info, &newer.info);
             let candidates = items.candidates(&self.oldest);

@@ -6,6 +6,7 @@ use tests::servers::consul::Consul;
 use tests::{Agent, KubeServer, SharedFleet, text};
 
 use crate::history::changes::{entry, point, run_human_output, run_json_output};
+use crate::history::contents::find_secret;
 use crate::neuvector::backup::{change, start_neuvector};
 use crate::vault::backup::{back_up_complete, enroll_agent, start_vault};
 
@@ -92,6 +93,9 @@ async fn kubernetes_changes_are_grouped_and_hide_secret_values() {
     );
     let output = combined_output(&agent, [first, second]).await;
     assert!(!output.contains("hunter") && !output.contains("aHVudGVy"));
+    let found =
+        run_json_output(&[&agent], &["find", "--content=port", "--cluster", &agent.cluster]).await;
+    assert!(found["clusters"][0]["notes"].to_string().contains("only some objects"), "{found}");
 
     // Another cluster with the same objects differs only in its encryption keys.
     let name = format!("{}-twin", fleet.cluster());
@@ -117,6 +121,8 @@ async fn vault_changes_name_fields_and_suggest_working_restore() {
     vault.call("DELETE", "secret/data/shop/db", Value::Null).await;
     let last = back_up_complete(&agent).await;
 
+    let leak = find_secret(&agent, "hunter-1").await.pop_first().expect("a match");
+    assert_eq!((&*leak.0, leak.2 as u64, leak.4), ("secret/shop/db", first, true));
     let states = states(&agent, "secret/shop/db").await;
     let versions = "~ description: secret, versions 1 -> secret, versions 1-2";
     let fields = [
@@ -157,6 +163,8 @@ async fn consul_changes_name_the_key_and_never_its_value() {
     consul.call("PUT", "kv/app/password", "hunter-2").await;
     let last = back_up_complete(&agent).await;
 
+    let leak = find_secret(&agent, "hunter-1").await.pop_first().expect("a match");
+    assert_eq!((&*leak.0, leak.2 as u64, leak.4), ("kv/app/password", first, true));
     let states = states(&agent, "kv/app/password").await;
     assert_eq!(states[0]["note"], "value differs (hidden)");
     let output = combined_output(&agent, [first, last]).await;

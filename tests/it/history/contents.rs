@@ -24,6 +24,22 @@ fn periods(found: &Value) -> BTreeSet<(String, String, usize, usize, bool)> {
     all
 }
 
+/// Searches secret values for a text that contains `hunter`, which must not be printed.
+pub(super) async fn find_secret(
+    agent: &Agent,
+    input: &str,
+) -> BTreeSet<(String, String, usize, usize, bool)> {
+    let (kek, file) = (agent.kek(), agent.directory().join("leaked"));
+    std::fs::write(&file, input).unwrap();
+    let flags = ["--content", "-", "--include-secrets", "--kek", text(&kek)];
+    let mut search =
+        agent.cli.command(&[&["find", "--cluster", &agent.cluster], &flags[..]].concat());
+    search.stdin(std::fs::File::open(file).unwrap());
+    let output = tokio::process::Command::from(search).output().await.unwrap();
+    assert!(!format!("{output:?}").contains("hunter"), "{output:?}");
+    periods(&serde_json::from_slice(&output.stdout).unwrap())
+}
+
 #[tests::simulated]
 async fn find_content_reports_exactly_the_periods_with_the_text() {
     let fleet = Fleet::start_single().await;
@@ -77,6 +93,8 @@ async fn kubernetes_past_answers_the_questions_of_a_security_incident() {
     let install = "helm4 install web chart -n shop --set image=nginx:1.26,password=hunter2-2026
         kubectl create secret generic db --from-literal password=hunter2-2026
         kubectl create secret docker-registry pull --docker-username u --docker-password hunter2-2026
+        echo hunter2-2026 hunter2-2026 | gzip >packed
+        kubectl create secret generic packed --from-file packed
         kubectl create cronjob report --image nginx:1.26 --schedule '0 * * * *'";
     shell.run(install).await;
     let first = agent.backup().await as usize;
@@ -98,7 +116,13 @@ async fn kubernetes_past_answers_the_questions_of_a_security_incident() {
     let images = run("find --content nginx:1.2 --kind deploy").await;
     assert_mentions(
         images,
-        &["spec.template.spec.containers[main].image", "nginx:1.26", "nginx:1.27", "still present"],
+        &[
+            "spec.template.spec.containers[main].image",
+            "nginx:1.26",
+            "nginx:1.27",
+            "still present",
+            "sidecars",
+        ],
     );
     let find = ["find", "--cluster", &agent.cluster, "--content"];
     let old = periods(&run_json_output(&[agent], &[&find[..], &["nginx:1.26"]].concat()).await);
@@ -112,18 +136,12 @@ async fn kubernetes_past_answers_the_questions_of_a_security_incident() {
     };
     let public = run_human_output(&[agent], &[&find[..], &["hunter2"]].concat()).await;
     assert_eq!((public.exit, reveals().await), (Code::NothingMatches.exit_code().into(), 0));
-    shell.write("leaked", "\u{feff}hunter2-2026\r\n");
-    let kek = agent.kek();
-    let flags = ["-", "--include-secrets", "--kek", text(&kek)];
-    let mut search = agent.cli.command(&[&find[..], &flags].concat());
-    search.stdin(std::fs::File::open(agent.directory().join("leaked")).unwrap());
-    let output = tokio::process::Command::from(search).output().await.unwrap();
-    assert!(!format!("{output:?}").contains("hunter2"), "{output:?}");
-    let leaks = periods(&serde_json::from_slice(&output.stdout).unwrap());
+    let leaks = find_secret(agent, "\u{feff}hunter2-2026\r\n").await;
     assert_eq!(
         json!(leaks),
         json!([
             ["core/Secret/shop/db", "data.password", first, first, true],
+            ["core/Secret/shop/packed", "data.packed", first, last, false],
             ["core/Secret/shop/pull", "data[\".dockerconfigjson\"]", first, last, false],
             [
                 "core/Secret/shop/sh.helm.release.v1.web.v1",
@@ -135,6 +153,7 @@ async fn kubernetes_past_answers_the_questions_of_a_security_incident() {
         ])
     );
     assert_eq!(reveals().await, 1);
+    assert!(find_secret(agent, "hunter2-2026\nand another line\n").await.is_empty());
 
     let feed = run("changes").await;
     let upgrade = feed.split("\n\n").find(|group| group.contains("nginx:1.27")).unwrap();
@@ -144,7 +163,7 @@ async fn kubernetes_past_answers_the_questions_of_a_security_incident() {
     let contents = [subject, r#"- spec.schedule: "0 * * * *""#, "+ data.token: (hidden)"];
     assert_mentions(run("changes --full").await, &contents);
     assert_mentions(run("backup history rolebinding/backdoor").await, &[subject]);
-    assert_mentions(run("backup history cronjob/report").await, &["+ spec.schedule", contents[1]]);
+    assert_mentions(run("history cronjob/report").await, &["+ spec.schedule", contents[1]]);
     for flags in ["--deleted", "--kind cj", "--name repo"] {
         let filtered = run(&format!("changes {flags}")).await;
         assert_mentions(filtered, &["- batch/CronJob/shop/report", "1 change in 1 group"]);

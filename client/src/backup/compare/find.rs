@@ -239,6 +239,27 @@ fn kind_flag(kind: &str) -> String {
     format!("--kind {kind}")
 }
 
+/// Returns the reasons why the backups may lack content that the cluster had.
+fn content_gaps(timeline: &Timeline, items: &[&Item]) -> BTreeSet<String> {
+    let mut notes = BTreeSet::new();
+    if items.iter().any(|item| object_name(item).is_some()) {
+        notes.insert(
+            "backups normally omit generated Pods and Jobs, and with them any injected sidecars"
+                .to_owned(),
+        );
+    }
+    for (source, bytes) in timeline.metadata.iter().flat_map(|it| it.iter()) {
+        notes.extend(KindCatalog::decode(bytes).describe_selection().map(|limits| {
+            format!("source {source} has backups of only some objects ({limits}), so others were not searched")
+        }));
+    }
+    let older = timeline.points.iter().skip(1).flat_map(|it| &it.proofs);
+    notes.extend(older.filter(|it| it.state != ProofState::Proved).map(|it| {
+        format!("source {} has incomplete older backups, so a version may be missing", it.source)
+    }));
+    notes
+}
+
 impl FindQuery<'_> {
     fn view(&self, answers: &[ClusterAnswer<'_, ClusterSearchView>]) -> FindView {
         let cluster = |(name, answer): &ClusterAnswer<'_, ClusterSearchView>| {
@@ -319,13 +340,7 @@ impl FindQuery<'_> {
             point: format!("{cluster}@{sequence}"),
             reason,
         });
-        let metadata = backups.opened.manifest().metadata.iter().filter(|_| self.content.is_some());
-        let excluded = metadata.filter_map(|(source, bytes)| {
-            let limits = KindCatalog::decode(bytes).describe_selection()?;
-            Some(format!(
-                "source {source} backs up only some objects ({limits}), so others were not searched"
-            ))
-        });
+        let gaps = self.content.map(|_| content_gaps(&timeline, &matching)).unwrap_or_default();
         let is_verified =
             backups.opened.origin() == BundleOrigin::Proven && !reader.has_seen_replaced_signer();
         Ok(ClusterSearchView {
@@ -335,7 +350,7 @@ impl FindQuery<'_> {
             origin: Some(if is_verified { "proven" } else { "unproven" }),
             notes: pruned
                 .chain(skipped)
-                .chain(excluded)
+                .chain(gaps)
                 .chain(self.source_notes(cluster, &timeline))
                 .collect(),
             unread: unread.collect(),

@@ -25,7 +25,7 @@ impl BackupApi {
         let policy = recorded.and_then(|it| it.policy()).unwrap_or_default().0;
         let is_namespaced = !self.resources.is_cluster_scoped(kind);
         let labels = recorded.map_or("", |it| it.labels.trim());
-        let excludes = recorded.into_iter().flat_map(|it| it.notable_excludes());
+        let excludes = self.catalog.configured_excludes();
         let reason = if !policy.lists(kind) {
             format!("the agent does not back up {kind}")
         } else if leaves_out((&policy, excludes), (kind, is_namespaced), namespace, name) {

@@ -35,6 +35,8 @@ impl TestBackup {
         let catalog = json!([
             {"kind": "Namespace", "plural": "namespaces", "versions": ["v1"],
                 "serverVersion": "v1.34.3", "selection": selection},
+            {"kind": "Secret", "plural": "secrets", "versions": ["v1"], "namespaced": true,
+                "clusterKeySecret": "core/Secret/b/strongroom-key"},
             {"group": "zoo.io", "kind": "Mouse", "plural": "mice", "versions": ["v1", "v1beta1"],
                 "namespaced": true},
             {"group": "metrics.k8s.io", "kind": "PodMetrics", "plural": "pods", "versions": ["v1"]},
@@ -145,6 +147,7 @@ fn incomplete_answers_have_a_warning_and_others_have_none() {
         (json!({"exclude": ["core/ConfigMap/*/tmp-*"]}), absent, ""),
         (json!({"exclude": ["core/ConfigMap/*/tmp-*"]}), secrets, ""),
         (json!({"exclude": ["core/Secret/b/strongroom-key"]}), secrets, ""),
+        (json!({"exclude": ["core/Secret/b/db"]}), secrets, "patterns"),
     ] {
         let response =
             TestBackup::with_selection(SecretDisplay::Masked, &selection).send(target, "");

@@ -112,12 +112,19 @@ impl KindCatalog {
         self.0.get(&KindName::new("", "Namespace"))?.selection.as_deref()
     }
 
+    /// Returns the exclude patterns, except the one that the agent adds for its key Secret.
+    pub(crate) fn configured_excludes(&self) -> impl Iterator<Item = &str> {
+        let own = self.cluster_key_secret().map(|it| it.to_string());
+        let all = self.selection().into_iter().flat_map(|it| &it.exclude);
+        all.filter(move |glob| Some(*glob) != own.as_ref()).map(String::as_str)
+    }
+
     /// Describes the settings with which the agent leaves out objects, if it has any.
     pub fn describe_selection(&self) -> Option<String> {
         let selection = self.selection()?;
         let settings = [
             ("include", selection.include.join(" ")),
-            ("exclude", selection.notable_excludes().collect::<Vec<_>>().join(" ")),
+            ("exclude", self.configured_excludes().collect::<Vec<_>>().join(" ")),
             ("labels", selection.labels.clone()),
         ];
         let settings = settings.iter().filter(|(_, value)| !value.is_empty());

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::objects::name::{ANY_KIND, KindName, ObjectName};
+use crate::objects::name::{ANY_KIND, KindName};
 
 /// The settings that selected a backup's objects. Its JSON form is stored in manifests.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,15 +19,6 @@ pub(crate) struct RecordedSelection {
 }
 
 impl RecordedSelection {
-    /// Returns the exclude patterns, except those for a single Secret. The agent adds one for its own.
-    pub(crate) fn notable_excludes(&self) -> impl Iterator<Item = &str> {
-        let is_one_secret = |glob: &str| {
-            let name = ObjectName::parse(glob.as_bytes()).filter(|_| !glob.contains('*'));
-            name.is_some_and(|it| it.is_secret() && it.namespace.is_some())
-        };
-        self.exclude.iter().map(String::as_str).filter(move |glob| !is_one_secret(glob))
-    }
-
     /// Returns whether the backup may lack objects of this kind that existed at its time.
     pub(crate) fn is_unlisted(&self, kind: &KindName) -> bool {
         let names = [kind.to_string(), KindName::new(&kind.group, ANY_KIND).to_string()];
