@@ -163,6 +163,20 @@ async fn request_reaches_nothing_outside_its_namespace() {
     )
     .await;
 
+    // Even an admin does not hand over the former owner's objects by accident.
+    let (kek, kubeconfig) = (site.agent.kek(), site.server.kubeconfig("admin"));
+    let command = format!(
+        "restore {former} -n shop --to-kubernetes --on-conflict overwrite --kek {} --kubeconfig {}",
+        kek.display(),
+        kubeconfig.display()
+    );
+    let command = Vec::from_iter(command.split(' '));
+    let refused = site.agent.cli.run(&command).await;
+    assert_ne!(refused.exit, 0);
+    let advice = "kubectl annotate namespace shop strongroom.internal/restore-owner-";
+    assert_mentions(refused.stdout + &refused.stderr, &[advice]);
+    assert_ne!(site.attempt("kubectl -n shop get secret foreign-former").await.exit, 0);
+
     let unknown = format!("{}@99999", site.agent.cluster);
     let mut messages = Vec::new();
     for backup in [former, ended, unowned, closed, unknown] {
@@ -213,6 +227,10 @@ async fn request_reaches_nothing_outside_its_namespace() {
         &["started", "succeeded", "dry run failed (PERMISSION_DENIED)", "1 overwritten"],
     );
     assert!(!log.to_string().contains("shop"), "{log}");
+
+    site.change(advice).await;
+    site.agent.cli.run(&command).await.success();
+    site.run("kubectl -n shop get secret foreign-former").await;
 }
 
 #[tests::second_tier]

@@ -10,6 +10,7 @@ pub(crate) mod generated;
 pub(crate) mod json_fields;
 pub(crate) mod managed_fields;
 pub(crate) mod name;
+pub(crate) mod namespace_owner;
 pub(crate) mod normalize;
 pub(crate) mod object_diff;
 pub(crate) mod operator_rules;

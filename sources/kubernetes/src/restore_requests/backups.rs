@@ -19,23 +19,15 @@ use serde_json::Value;
 
 use super::status::{HistoryEntry, backup_id, reference, timestamp};
 use crate::config::select::is_omitted_path;
-use crate::objects::terminating;
+use crate::objects::namespace_owner::owner_of;
 use crate::{CLUSTER_ITEM, ObjectName};
 
-/// The annotation with which an admin opts in a Namespace, and names its owner.
-pub(super) const OWNER_ANNOTATION: &str = "strongroom.internal/restore-owner";
 /// Limits on the backups that one search reads, on the states that it keeps and on those that it shows.
 const BACKUPS_MAX: usize = 3000;
 const STATES_MAX: usize = 100;
 const ENTRIES_MAX: usize = 20;
 /// Maximum number of objects that an entry names.
 const NAMES_MAX: usize = 5;
-
-/// Returns the owner of a Namespace that is opted in, and is not being deleted.
-pub(super) fn owner_of(namespace: &Value) -> Option<&str> {
-    let owner = namespace["metadata"]["annotations"][OWNER_ANNOTATION].as_str();
-    owner.filter(|it| !it.is_empty() && terminating::deletion_timestamp(namespace).is_none())
-}
 
 /// The backups of one namespace under its present owner.
 pub(super) struct NamespaceBackups<'a> {

@@ -27,12 +27,13 @@ use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
 use super::ACCOUNT;
-use super::backups::{NamespaceBackups, OWNER_ANNOTATION, owner_of};
+use super::backups::NamespaceBackups;
 use super::ledger::{LedgerEntry, LedgerFile};
 use super::resource::{RequestKey, RestoreSpec, is_open};
 use super::status::{Refusal, RestoreStatus, backup_id};
 use crate::api::{NO_PERMISSION, RequestDescription};
 use crate::objects::json_fields::text;
+use crate::objects::namespace_owner::{OWNER_ANNOTATION, owner_of};
 use crate::restore::{ObjectReference, plan_in_namespace};
 use crate::{ApiFailure, KindCatalog, KubeApi, KubeConnection, ObjectName, ServedKinds};
 
@@ -129,7 +130,7 @@ impl RequestJob<'_> {
         let point = backups.open(spec.backup).await?.ok_or_else(|| {
             let message = "No such backup is available to this namespace. A backup must be of this \
                 cluster, and have the Namespace with its present owner annotation. A dry run without \
-                spec.backup and spec.at lists the recent ones.";
+                spec.backup and spec.at lists the recent ones. After the opt-in, wait for the next backup.";
             Refusal::new("BackupUnavailable", Code::PointNotFound, message)
         })?;
         status.set_backup(point.info());
@@ -356,7 +357,7 @@ impl Fence for RequestJob<'_> {
 fn refuse_conflicts(plan: &RestorePlan<'_>, status: &RestoreStatus) -> Result<(), Refusal> {
     if let Some(example) = plan.data_loss_conflicts().first() {
         let message = format!(
-            "The restore would delete a volume: {example}. Omit that object from spec.include, or \
+            "The restore would delete a volume: {example}. Omit that object from a new request, or \
              change it yourself."
         );
         return Err(Refusal::new("DataLoss", Code::Conflict, message));
@@ -365,7 +366,7 @@ fn refuse_conflicts(plan: &RestorePlan<'_>, status: &RestoreStatus) -> Result<()
         0 => Ok(()),
         conflicts => {
             let message = format!(
-                "The namespace has a different version of {}.{} Set spec.onConflict to overwrite or skip.",
+                "The namespace has a different version of {}.{} In a new request, set spec.onConflict to overwrite or skip.",
                 count(conflicts, "object"),
                 status.example("Conflict")
             );
@@ -397,8 +398,8 @@ fn selection<'a>(
         globs.extend(items.map(|item| point::patterns::escaped(&item.key.path)));
         if globs.len() == known {
             let message = format!(
-                "{} has no {entry:?} in this namespace. Check the spelling of the kind and the name. \
-                 The status.history of a dry run lists the backups in which it changed.",
+                "{} has no {entry:?} in this namespace. An entry is KIND or KIND/NAME, without wildcards. \
+                 If it was deleted, select an earlier backup from the status.history of a dry run.",
                 backup_id(point.info())
             );
             return Err(Refusal::new("NotInBackup", Code::NothingMatches, message));

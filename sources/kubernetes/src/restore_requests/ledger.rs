@@ -53,15 +53,15 @@ impl RequestLedger {
         let repeated = |message| Err(Refusal::new("AlreadyRun", Code::AlreadyExists, message));
         if let Some(earlier) = own().find(|entry| entry.spec == new.spec) {
             return repeated(format!(
-                "A request with the same spec was started at {}. To restore again, change \
-                 spec.expires.",
+                "A request with the same spec was started at {}. To restore again, create a \
+                 request with another spec.expires.",
                 timestamp(earlier.started)
             ));
         }
         if backup < self.since && expires <= self.since.plus_millis(LIFETIME_MILLIS) {
             return repeated(format!(
                 "The agent's records begin at {}, and this request may have run before that. \
-                 To run it, set spec.expires to {}.",
+                 To run it, recreate it and set spec.expires to {}.",
                 timestamp(self.since),
                 timestamp(
                     new.started.max(self.since.plus_millis(1000)).plus_millis(LIFETIME_MILLIS)

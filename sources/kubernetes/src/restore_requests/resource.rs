@@ -144,12 +144,15 @@ impl RestoreSpec {
         match expires {
             None if !raw.dry_run => return Err(invalid("spec.expires is required.".to_owned())),
             Some(expires) if expires <= now => {
-                let message = format!("The request expired at {}.", timestamp(expires));
+                let message = format!(
+                    "The request expired at {}. Create one with a later spec.expires.",
+                    timestamp(expires)
+                );
                 return Err(Refusal::new("Expired", Code::DeadlineExceeded, message));
             }
             Some(expires) if expires > latest => {
                 return Err(invalid(format!(
-                    "spec.expires is more than 24 hours ahead. Set it to {} or earlier.",
+                    "spec.expires is more than 24 hours ahead. In a new request, set it to {} or earlier.",
                     timestamp(latest)
                 )));
             }

@@ -27,6 +27,8 @@ const ADVICE: [(&str, &str); 4] = [
     ("with --include", "with spec.include"),
 ];
 
+const CLI_NOTE: &str = " (with the strongroom CLI, which a cluster admin can run)";
+
 /// The reason why a request failed.
 #[derive(Debug)]
 pub(super) struct Refusal {
@@ -128,7 +130,7 @@ fn for_team(text: &str) -> String {
     let text = ADVICE.iter().fold(text.to_owned(), |text, (flag, field)| text.replace(flag, field));
     let mut text: String = text.chars().take(TEXT_CHARS_MAX).collect();
     if text.contains(" --") {
-        text += " (with the strongroom CLI, which a cluster admin can run)";
+        text += CLI_NOTE;
     }
     text
 }
@@ -236,7 +238,7 @@ impl RestoreStatus {
         (self.phase, self.reason) = (phase.to_owned(), reason.to_owned());
         let mut sentences = vec![match result {
             Ok(()) => self.summary().unwrap_or_default(),
-            Err(refusal) => for_team(&refusal.message),
+            Err(refusal) => for_team(&refusal.message.replace(CLI_NOTE, "")),
         }];
         if !self.warnings.is_empty() {
             sentences.push("See status.warnings.".to_owned());

@@ -9,6 +9,7 @@ use serde_json::Value;
 use super::volumes::bound_volumes;
 use crate::api::kinds::ServedKind;
 use crate::objects::name::KindName;
+use crate::objects::namespace_owner::{OWNER_ANNOTATION, owner_of};
 use crate::objects::normalize;
 use crate::restore::apply::compare::{self, ObjectObservation};
 use crate::restore::apply::rejections::describe_failure;
@@ -62,7 +63,30 @@ pub(super) async fn compare(
                 .refuse(format!("cannot read the existing object: {}", describe_failure(&failure))),
         }
     }
+    refuse_reassigned_namespaces(objects);
     Ok(())
+}
+
+/// Keeps a team's objects, and with its annotation its backups, from the next owner of its namespace.
+fn refuse_reassigned_namespaces(objects: &mut [PlannedObject]) {
+    let is_namespace = |it: &PlannedObject| it.name.kind.is("", "Namespace");
+    let reassigned = objects.iter().filter(|it| is_namespace(it)).filter_map(|it| {
+        let (now, then) = (it.live.as_ref()?.value(), it.value());
+        (owner_of(&now)? != owner_of(&then)?).then(|| it.name.name.clone())
+    });
+    let reassigned: HashSet<String> = reassigned.collect();
+    for object in objects {
+        let own_name = is_namespace(object).then_some(&object.name.name);
+        let namespace = object.name.namespace.as_ref().or(own_name);
+        // A copy into another team's namespace is intended, but must not replace its owner.
+        let is_guarded = own_name.is_some() || !object.is_copy();
+        if let Some(name) = namespace.and_then(|it| reassigned.get(it)).filter(|_| is_guarded) {
+            object.refuse(format!(
+                "the namespace now has another owner. To give its users the earlier owner's data, first run \
+                 `kubectl annotate namespace {name} {OWNER_ANNOTATION}-`"
+            ));
+        }
+    }
 }
 
 impl PlannedObject {
