@@ -18,7 +18,7 @@ const PIN: &str = r#"[ "${KUBECONFIG-}" = "$STRONGROOM_OPEN/kubeconfig" ] ||
 [ "${KUBECONFIG-}" = "$STRONGROOM_OPEN/kubeconfig" ] || export KUBECONFIG="$STRONGROOM_OPEN/kubeconfig"
 export KUBECACHEDIR="$STRONGROOM_OPEN/cache" BASH_ENV="$STRONGROOM_OPEN/bashenv"
 unset {VARIABLES}
-alias exec='exec ' bash='bash --rcfile "$STRONGROOM_OPEN/bashrc"'
+alias exec='exec ' bash='bash --rcfile "$STRONGROOM_OPEN/bashrc"' fish='fish -C _strongroom_pin'
 case ${PS1-} in *"($STRONGROOM_BACKUP) "*) ;; *) PS1="($STRONGROOM_BACKUP) ${PS1-}" ;; esac
 "#;
 const SOURCE_PIN: &str = r#". "$STRONGROOM_OPEN/pin.sh""#;
@@ -56,6 +56,7 @@ const FISH: &str = r#"function _strongroom_pin --on-event fish_prompt --on-event
     functions -c fish_prompt _strongroom_prompt
     function fish_prompt; echo -n "($STRONGROOM_BACKUP) "; _strongroom_prompt; end
 end
+function fish; command fish -C _strongroom_pin $argv; end
 "#;
 
 /// Builds the command for `words`, or for the user's shell if there are none. `directory` has the

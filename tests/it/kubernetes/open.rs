@@ -245,6 +245,7 @@ async fn kubernetes_open_answers_like_the_api_server() {
         ("bash", "PROMPT_COMMAND=live # . ~/.bashrc"),
         ("zsh", ""),
         ("fish", ""),
+        ("fish", "# fish -c 'kubectl config current-context' | grep @; or exit"),
         ("bash", "exec zsh"),
         ("bash", "exec fish"),
         ("unknown", ""),
@@ -262,6 +263,21 @@ async fn kubernetes_open_answers_like_the_api_server() {
         let expected = [format!("({backup}) "), format!("context={backup}")];
         assert_mentions(&screen, &expected.each_ref().map(String::as_str));
     }
+    let restore = agent.cli.table_command(&[
+        "restore",
+        &backup,
+        "--to-kubernetes",
+        "--into-cluster",
+        &backup,
+    ]);
+    let mut inside = test.command(&agent.cli, &backup, "");
+    inside
+        .arg("--")
+        .arg(restore.get_program())
+        .args(restore.get_args())
+        .arg("--kek")
+        .arg(agent.kek());
+    assert_mentions(Cli::finish(inside).await.stderr, &["points to a backup"]);
     shell.write(".bash_profile", &hook);
     let mut login = test.command(&agent.cli, &backup, "");
     login.args(["--", "bash", "-lc", "echo $KUBECONFIG"]);

@@ -39,6 +39,8 @@ use self::throttle::RequestThrottle;
 /// Timeout for one request. Listing thousands of objects takes seconds.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The user in the kubeconfig of `strongroom open`.
+pub(crate) const BACKUP_USER: &str = "strongroom-open";
 const QUICK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Backoff settings that wait about 30 seconds for a restarting or throttling server.
 const DELAY_MIN: Duration = Duration::from_millis(100);
@@ -242,6 +244,13 @@ impl KubeApi {
                 let settled = kubeconfig::prepare(&mut file, context, is_asked);
                 settled.map_err(|problem| config(&what, problem))?;
                 context_name = context.map(str::to_owned).or_else(|| file.current_context.clone());
+                let selected =
+                    file.contexts.iter().find(|it| Some(&it.name) == context_name.as_ref());
+                if selected.and_then(|it| it.context.as_ref()?.user.as_deref()) == Some(BACKUP_USER)
+                {
+                    let problem = "it points to a backup, not a cluster. Run this command outside `strongroom open`";
+                    return Err(config(&what, problem.to_owned()));
+                }
                 let name = cluster_name(&file, connection.context.as_deref());
                 let cluster = file.clusters.iter().find(|cluster| cluster.name == name);
                 let named = cluster.and_then(|found| found.cluster.as_ref()?.proxy_url.clone());

@@ -4,6 +4,8 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use proto::serving::loopback::{HttpResponse, LoopbackServer};
 use serde_json::{Value, json};
 
+use crate::api::BACKUP_USER;
+
 pub(super) const JSON: &str = "application/json";
 
 pub(super) fn json(code: u16, document: &Value) -> HttpResponse {
@@ -30,13 +32,13 @@ pub fn read_failure(message: &str) -> HttpResponse {
 pub fn kubeconfig(server: &LoopbackServer, backup: &str, namespace: Option<&str>) -> String {
     let authority = BASE64_STANDARD.encode(&server.certificate);
     let cluster = json!({"server": server.url, "certificate-authority-data": authority});
-    let context = json!({"cluster": backup, "user": "strongroom", "namespace": namespace.unwrap_or("default")});
+    let context = json!({"cluster": backup, "user": BACKUP_USER, "namespace": namespace.unwrap_or("default")});
     let config = json!({
         "apiVersion": "v1",
         "kind": "Config",
         "current-context": backup,
         "clusters": [{"name": backup, "cluster": cluster}],
-        "users": [{"name": "strongroom", "user": {"token": server.token}}],
+        "users": [{"name": BACKUP_USER, "user": {"token": server.token}}],
         "contexts": [{"name": backup, "context": context}],
     });
     format!("{config:#}\n")
