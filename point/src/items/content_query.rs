@@ -15,6 +15,8 @@ const WHOLE: &str = "content";
 /// How many layers of Base64 or JSON around a secret are removed. A registry password has three.
 const LAYERS_MAX: usize = 4;
 
+/// A shorter result of decoding the text is taken for a coincidence.
+const DECODED_BYTES_MIN: usize = 5;
 const VALUE_BYTES_MAX: usize = 120;
 
 /// A field that contains the text of a search.
@@ -29,8 +31,8 @@ pub struct FieldMatch {
 #[derive(Clone)]
 pub struct ContentQuery {
     text: Zeroizing<String>,
-    /// For `name: "value"`, the text without the quotes of YAML or JSON.
-    unquoted: Option<String>,
+    /// Another form of the text, for one that was copied from a manifest.
+    variant: Option<Box<Self>>,
     /// Whether secret values are searched.
     pub secrets: SecretDisplay,
 }
@@ -40,12 +42,22 @@ impl ContentQuery {
     pub fn public(text: &str) -> Self {
         let text = text.to_lowercase();
         let unquoted = text.contains(": ").then(|| text.replace(['"', '\''], ""));
-        Self { text: text.into(), unquoted, secrets: SecretDisplay::Masked }
+        Self::new(&text, unquoted.as_deref(), SecretDisplay::Masked)
     }
 
-    /// Searches all values, including secret and encoded ones. Case matters.
+    /// Searches all values, including secret and encoded ones. Case matters. The text may be in Base64.
     pub fn secret(text: &str) -> Self {
-        Self { text: text.to_owned().into(), unquoted: None, secrets: SecretDisplay::Revealed }
+        let encoded = Zeroizing::new(text.split_whitespace().collect::<String>());
+        let bytes = BASE64_STANDARD_NO_PAD.decode(encoded.trim_end_matches('='));
+        let bytes = Zeroizing::new(bytes.unwrap_or_default());
+        let decoded = str::from_utf8(&bytes).ok().map(str::trim);
+        let decoded = decoded.filter(|it| it.len() >= DECODED_BYTES_MIN);
+        Self::new(text.trim(), decoded, SecretDisplay::Revealed)
+    }
+
+    fn new(text: &str, variant: Option<&str>, secrets: SecretDisplay) -> Self {
+        let variant = variant.map(|it| Box::new(Self::new(it, None, secrets)));
+        Self { text: text.to_owned().into(), variant, secrets }
     }
 
     /// Returns the fields that contain the text.
@@ -85,16 +97,19 @@ impl ContentQuery {
     }
 
     fn find(&self, name: &str, value: &str, path: &dyn Fn() -> String) -> Option<FieldMatch> {
+        if let Some(found) = self.variant.as_ref().and_then(|it| it.find(name, value, path)) {
+            return Some(found);
+        }
         let text = self.text.as_str();
         if self.secrets == SecretDisplay::Revealed {
             let hidden =
                 || FieldMatch { field: path().replace(text, MASK), value: MASK.to_owned() };
-            return self.is_inside(value, LAYERS_MAX).then(hidden);
+            let is_field =
+                text.split_once(": ").is_some_and(|it| it.0 == name && value.starts_with(it.1));
+            return (is_field || self.is_inside(value, LAYERS_MAX)).then(hidden);
         }
         let field = [name, ": ", if value == MASK { "" } else { value }].concat().to_lowercase();
-        let is_match =
-            self.is_in(&field) || self.unquoted.as_ref().is_some_and(|it| field.contains(it));
-        is_match.then(|| {
+        self.is_in(&field).then(|| {
             let line = value.lines().find(|line| line.to_lowercase().contains(text));
             let line = line.or(value.lines().next()).unwrap_or_default().trim();
             let (shown, rest) = line.split_at(line.floor_char_boundary(VALUE_BYTES_MAX));
@@ -105,10 +120,12 @@ impl ContentQuery {
         })
     }
 
-    /// The lines of a text such as a private key match with any indentation and line endings.
+    /// The lines of a text match with any indentation and line endings, and without PEM boundaries.
     fn is_in(&self, value: &str) -> bool {
-        match self.text.contains('\n') {
-            true => self.text.lines().all(|line| value.contains(line.trim())),
+        let is_needed = |line: &&str| !line.is_empty() && !line.starts_with("-----");
+        let mut lines = self.text.lines().map(str::trim).filter(is_needed).peekable();
+        match self.text.contains('\n') && lines.peek().is_some() {
+            true => lines.all(|line| value.contains(line)),
             false => value.contains(self.text.as_str()),
         }
     }
@@ -179,6 +196,16 @@ mod tests {
         );
         let found = ContentQuery::secret("BEGIN\r\none\r\nEND").fields(&body);
         assert_eq!(found, [FieldMatch { field: "leaked".into(), value: MASK.into() }]);
+    }
+
+    #[test]
+    fn a_secret_is_found_as_people_paste_it() {
+        let body = DocumentBody::Fields(json!({"password": "hunter2", "user": "bob"}));
+        for text in
+            ["hunter2 ", "aHVudGVyMg==", "password: hunter2", "-----BEGIN\nhunter2\n-----END"]
+        {
+            assert_eq!(ContentQuery::secret(text).fields(&body).len(), 1, "{text}");
+        }
     }
 
     #[test]
