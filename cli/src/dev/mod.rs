@@ -50,7 +50,7 @@ pub struct DevArgs {
     /// Demonstrate a failover and a disaster recovery first; runs once per --data directory
     #[arg(long, conflicts_with_all = ["once", "source", "restore_to", "clean"])]
     pub tour: bool,
-    /// Run the backup, failover and restore checks on --source, then exit
+    /// Run the backup, failover and restore checks on --source-dir, then exit
     #[arg(long, requires = "source", requires = "restore_to")]
     pub once: bool,
     /// With --once: the directory to back up; it is only read

@@ -68,6 +68,8 @@ async fn find_content_reports_exactly_the_periods_with_the_text() {
     let found = run_json_output(&[&agent], &["find", "--content", "Nginx"]).await;
     assert_eq!(periods(&found), expected);
     assert_mentions(&found["clusters"][0]["notes"], &["did not search 1 item", "binary"]);
+    let history = run_json_output(&[&agent], &["history", "dock", "binary"]).await;
+    assert_eq!(history["items"][0]["path"], "binary");
 
     for (flags, code, message) in [
         ("nginx", Code::NothingMatches, "only names were searched"),

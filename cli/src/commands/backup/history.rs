@@ -29,7 +29,7 @@ use crate::views::diff::indented_diff;
   strongroom history policies/admin.hcl --from monday.srx --from friday.srx --kek kek.key")]
 pub struct HistoryArgs {
     /// A Kubernetes object (secret/db, `secret db` or core/Secret/shop/db), a kind, or the path of a file
-    /// or directory
+    /// or directory. The name of its cluster may come first
     #[arg(value_name = "OBJECT", required = true, num_args = 1..=2)]
     pub object: Vec<String>,
     /// The cluster whose backups to search; required if there are several clusters
@@ -66,9 +66,15 @@ pub(crate) async fn run(arguments: &HistoryArgs, context: &Context) -> Result<()
     }
     let context = &context.reading(url).await?;
     let key = arguments.key.read(context)?;
+    let (mut cluster, mut object) = (arguments.cluster.clone(), arguments.object.join("/"));
+    if let ([first, second], None, []) = (&arguments.object[..], &cluster, &files[..])
+        && context.session.repository()?.clusters().await?.iter().any(|it| it.name == *first)
+    {
+        (cluster, object) = (Some(first.clone()), second.clone());
+    }
     let request = HistoryRequest {
-        object: arguments.object.join("/"),
-        cluster: arguments.cluster.clone(),
+        object,
+        cluster,
         from: files,
         items: arguments.items.filter(),
         labels,

@@ -16,7 +16,7 @@ use crate::selector::Selector;
 use crate::{Error, Result, Session};
 
 pub(crate) const LIST_ITEMS: &str =
-    "to list a backup's items, run `strongroom backup show` with the same key";
+    "to list a backup's items, run `strongroom backup show CLUSTER`";
 
 /// Selects items. The default selects all.
 #[derive(Debug, Clone, Default)]
