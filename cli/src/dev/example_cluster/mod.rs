@@ -14,7 +14,7 @@ use proto::env::Env;
 use proto::serving::loopback::LoopbackServer;
 use proto_types::Code;
 use serde_json::json;
-use source_kubernetes::backup_api::{kubeconfig, read_failure};
+use source_kubernetes::backup_api::{kubeconfig_for, read_failure};
 use tokio_util::task::AbortOnDropHandle;
 
 use history::ClusterObjects;
@@ -54,7 +54,7 @@ impl ExampleCluster {
         let (server, mut requests) = LoopbackServer::start(env)
             .await
             .map_err(|error| Error::io("serve", &self.directory, &error))?;
-        let config = kubeconfig(&server, "example", None);
+        let config = kubeconfig_for(&server, "example", "agent", None);
         write_atomically(&self.directory.join(KUBECONFIG), config.as_bytes())?;
         let cluster = self.clone();
         Ok(AbortOnDropHandle::new(tokio::spawn(async move {

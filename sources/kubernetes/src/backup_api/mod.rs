@@ -25,7 +25,7 @@ use serde_json::Value;
 use self::discovery::ServedResources;
 pub use self::load::object_sources;
 pub use self::objects::ObjectRequest;
-pub use self::response::{kubeconfig, read_failure};
+pub use self::response::{kubeconfig, kubeconfig_for, read_failure};
 use self::response::{not_found, status};
 use crate::objects::json_fields::elements;
 use crate::{KindCatalog, KindName, ObjectName};

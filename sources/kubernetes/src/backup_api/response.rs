@@ -28,18 +28,29 @@ pub fn read_failure(message: &str) -> HttpResponse {
     status(500, "InternalError", message)
 }
 
-/// Returns a kubeconfig with one context, which is named after the backup.
+/// Returns a kubeconfig whose context is named after the backup. A restore refuses to use it.
 pub fn kubeconfig(server: &LoopbackServer, backup: &str, namespace: Option<&str>) -> String {
+    kubeconfig_for(server, backup, BACKUP_USER, namespace)
+}
+
+/// Returns a kubeconfig with one cluster and one context, which are both called `name`.
+pub fn kubeconfig_for(
+    server: &LoopbackServer,
+    name: &str,
+    user: &str,
+    namespace: Option<&str>,
+) -> String {
     let authority = BASE64_STANDARD.encode(&server.certificate);
     let cluster = json!({"server": server.url, "certificate-authority-data": authority});
-    let context = json!({"cluster": backup, "user": BACKUP_USER, "namespace": namespace.unwrap_or("default")});
+    let context =
+        json!({"cluster": name, "user": user, "namespace": namespace.unwrap_or("default")});
     let config = json!({
         "apiVersion": "v1",
         "kind": "Config",
-        "current-context": backup,
-        "clusters": [{"name": backup, "cluster": cluster}],
-        "users": [{"name": BACKUP_USER, "user": {"token": server.token}}],
-        "contexts": [{"name": backup, "context": context}],
+        "current-context": name,
+        "clusters": [{"name": name, "cluster": cluster}],
+        "users": [{"name": user, "user": {"token": server.token}}],
+        "contexts": [{"name": name, "context": context}],
     });
     format!("{config:#}\n")
 }
