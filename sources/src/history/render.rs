@@ -55,7 +55,7 @@ pub struct DiffDetail {
     pub is_full: bool,
     /// Determine each item's group.
     pub assigns_groups: bool,
-    /// Show what an added or deleted Kubernetes object contains.
+    /// Show the contents of added and deleted Kubernetes objects.
     pub shows_contents: bool,
 }
 

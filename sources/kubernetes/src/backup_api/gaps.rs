@@ -5,7 +5,7 @@ use super::BackupApi;
 use crate::objects::generated;
 use crate::{KindName, KubeSelectionPolicy, ObjectName};
 
-/// Stands for a namespace or an object that no pattern names.
+/// A placeholder for a namespace or an object that no pattern names.
 const UNNAMED: &str = "\u{1}";
 
 impl BackupApi {

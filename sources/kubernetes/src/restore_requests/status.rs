@@ -1,4 +1,4 @@
-//! The status of a request, which is all that its namespace learns. Performs no I/O.
+//! The status of a request, the only details that its namespace receives. Performs no I/O.
 
 use std::collections::HashMap;
 use std::fmt::Display;
