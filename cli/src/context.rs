@@ -51,7 +51,7 @@ impl Context {
         home: Option<PathBuf>,
         root_command: fn() -> clap::Command,
     ) -> Self {
-        let variable = std::env::var_os("STRONGROOM_OPERATOR_DIR").map(PathBuf::from);
+        let variable = std::env::var_os(crate::global_args::user_dir_variable()).map(PathBuf::from);
         let has_default_operator_dir =
             global.operator_dir.is_none() || global.operator_dir == variable;
         let state_home = home.as_ref().map(|home| home.join(".local/state"));

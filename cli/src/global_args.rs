@@ -7,6 +7,24 @@ use clap::{Args, ValueEnum};
 /// Help heading for the global options, shown below each command's own options.
 const COMMON_OPTIONS_HEADING: &str = "Common options";
 
+/// The variable that sets `--user-dir`, and its name in earlier releases.
+pub(crate) const USER_DIR_VARIABLES: [&str; 2] = ["STRONGROOM_USER_DIR", "STRONGROOM_OPERATOR_DIR"];
+
+fn directory_in(variable: &str) -> Option<PathBuf> {
+    std::env::var_os(variable).filter(|value| !value.is_empty()).map(PathBuf::from)
+}
+
+/// Returns the name of the variable from which `--user-dir` is read.
+pub(crate) fn user_dir_variable() -> &'static str {
+    let set = USER_DIR_VARIABLES.into_iter().find(|name| directory_in(name).is_some());
+    set.unwrap_or(USER_DIR_VARIABLES[0])
+}
+
+/// Whether the two variables name different directories, which can belong to different fleets.
+pub(crate) fn user_dir_variables_conflict() -> bool {
+    matches!(USER_DIR_VARIABLES.map(directory_in), [Some(new), Some(old)] if new != old)
+}
+
 /// Flags shared by all commands.
 #[derive(Debug, Args)]
 pub struct GlobalArgs {
@@ -17,7 +35,7 @@ pub struct GlobalArgs {
         alias = "operator-dir",
         global = true,
         help_heading = COMMON_OPTIONS_HEADING,
-        env = "STRONGROOM_OPERATOR_DIR",
+        env = user_dir_variable(),
         value_name = "DIR"
     )]
     pub operator_dir: Option<PathBuf>,

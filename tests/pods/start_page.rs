@@ -136,7 +136,7 @@ fn restore_as_limited_user(scenario: &Scenario, blocks: &[String], restore: &str
         panic!("docs/start.md has other command blocks than this test runs: {blocks:#?}");
     };
     let as_alice =
-        |script: &str| scenario.run(&format!("export STRONGROOM_OPERATOR_DIR=alice\n{script}"));
+        |script: &str| scenario.run(&format!("export STRONGROOM_USER_DIR=alice\n{script}"));
     let invitation = scenario.run(invite);
     let token = invitation.split_whitespace().skip_while(|word| *word != "login").nth(1);
     let printed = as_alice(&log_in.replace("TOKEN", token.expect("a token")));

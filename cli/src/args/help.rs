@@ -43,7 +43,19 @@ pub(crate) fn lay_out(root: Command) -> Command {
         None => flag,
     };
     let root = root.mut_subcommand("restore", |restore| restore.mut_args(promote));
+    let root = root.mut_subcommand("cluster", |group| {
+        group.mut_subcommands(|verb| verb.mut_args(mention_cluster_flag))
+    });
     root.override_help(overview).mut_subcommands(keep_examples_unwrapped)
+}
+
+/// Documents the flag that `move_cluster_flag` accepts, which clap does not know.
+fn mention_cluster_flag(argument: Arg) -> Arg {
+    if argument.get_value_names().is_none_or(|names| names[0] != "CLUSTER") {
+        return argument;
+    }
+    let help = argument.get_help().map(ToString::to_string).unwrap_or_default();
+    argument.help(format!("{help} [or: --cluster <NAME>]"))
 }
 
 /// Returns the text of a help page or usage error.

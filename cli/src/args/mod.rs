@@ -10,7 +10,8 @@ pub mod outage_hint;
 use std::ffi::{OsStr, OsString};
 
 use clap::builder::Resettable;
-use clap::error::ErrorKind;
+use clap::error::{ContextKind, ErrorKind};
+use clap::parser::ValueSource;
 use clap::{Arg, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use client::Error;
 
@@ -20,7 +21,7 @@ use crate::commands::control_plane::{coordinator, fleet, node, snapshot};
 use crate::commands::fleet_tasks::pending;
 use crate::commands::users::{audit, operator};
 use crate::commands::{about, agent, backup, cluster, explain, finding, key, restore, status};
-use crate::global_args::{Format, GlobalArgs};
+use crate::global_args::{Format, GlobalArgs, USER_DIR_VARIABLES, user_dir_variables_conflict};
 use crate::{dev, exit_codes, output};
 
 /// Make encrypted backups of Kubernetes cluster configuration and secrets
@@ -184,7 +185,7 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> ParseOutcome {
             let without = command.try_get_matches_from_mut(&arguments).err();
             usage_error(without.as_ref().unwrap_or(&error), &arguments)
         }
-        Err(error) => usage_error(&error, &arguments),
+        Err(error) => usage_error(&without_alias_tip(error, &arguments), &arguments),
     }
 }
 
@@ -264,6 +265,15 @@ fn try_parse_with(
         let words = "only `strongroom report` supports the output format html; use table, wide, json or yaml";
         return Err(command.error(ErrorKind::InvalidValue, words));
     }
+    if matches.value_source("operator_dir") == Some(ValueSource::EnvVariable)
+        && user_dir_variables_conflict()
+    {
+        let [new, old] = USER_DIR_VARIABLES;
+        let words = format!(
+            "{new} and its earlier name {old} are set to different directories; unset one of them"
+        );
+        return Err(clap::Error::raw(ErrorKind::ArgumentConflict, words));
+    }
     let mut cli = Cli::from_arg_matches(&matches)?;
     cli.given_args = arg_kinds::classify_args(command, &matches);
     let words = || arguments.iter().skip(1).map(|arg| arg.to_string_lossy().into_owned()).collect();
@@ -273,6 +283,21 @@ fn try_parse_with(
         _ => {}
     }
     Ok(cli)
+}
+
+/// Removes clap's suggestion of a similar flag, if that is a hidden spelling.
+fn without_alias_tip(mut error: clap::Error, arguments: &[OsString]) -> clap::Error {
+    let Some(tip) = error.get(ContextKind::SuggestedArg).map(ToString::to_string) else {
+        return error;
+    };
+    let root = Cli::command();
+    let verb = arguments.iter().fold(&root, |it, word| it.find_subcommand(word).unwrap_or(it));
+    let flags = root.get_arguments().chain(verb.get_arguments());
+    if flags.filter_map(Arg::get_all_aliases).flatten().any(|alias| tip == format!("--{alias}")) {
+        error.remove(ContextKind::SuggestedArg);
+        error.remove(ContextKind::Usage);
+    }
+    error
 }
 
 fn usage_error(error: &clap::Error, arguments: &[OsString]) -> ParseOutcome {

@@ -184,6 +184,21 @@ fn a_command_without_the_separator_gets_a_tip() {
     }
 }
 
+#[test]
+fn only_visible_flags_are_suggested() {
+    for (line, has_tip) in [
+        ("strongroom restore --bakup 5", true),
+        ("strongroom restore --pint 5", false),
+        ("strongroom backup show --operator-dri x", false),
+    ] {
+        let ParseOutcome::Refused(error, _) = parse(line.split(' ').map(OsString::from)) else {
+            panic!("{line} was accepted");
+        };
+        let remedy = error.cli_remedy().unwrap_or_default();
+        assert_eq!(remedy.contains("a similar argument"), has_tip, "{line}: {remedy}");
+    }
+}
+
 fn leaf_commands() -> Vec<LeafCommand> {
     let (mut command, mut all) = (Cli::command(), Vec::new());
     command.build();
@@ -239,6 +254,21 @@ fn a_flag_takes_a_value_everywhere_or_nowhere() {
             assert_eq!(first.0, here.0, "--{long} in `{}` and `{}`", first.1, here.1);
             let aliases = flag.get_visible_aliases().unwrap_or_default();
             assert!(aliases.is_empty(), "--{long} has two spellings");
+        }
+    }
+}
+
+#[test]
+fn a_flag_has_the_same_short_form_and_separator_everywhere() {
+    let mut seen = std::collections::BTreeMap::new();
+    for command in leaf_commands() {
+        for (long, flag) in command.options.iter().filter_map(|it| Some((it.get_long()?, it))) {
+            let here = (flag.get_short(), command.words.join(" "));
+            let first = seen.entry(long.to_owned()).or_insert(here.clone());
+            assert_eq!(first.0, here.0, "--{long} in `{}` and `{}`", first.1, here.1);
+            if long == "cluster" && matches!(flag.get_action(), clap::ArgAction::Append) {
+                assert_eq!(flag.get_value_delimiter(), Some(','), "{}", here.1);
+            }
         }
     }
 }

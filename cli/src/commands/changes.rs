@@ -19,13 +19,13 @@ use super::backup_sources::vault::SealArgs;
 use super::flags::bucket_args::BucketArgs;
 use super::flags::item_args::{DiffOutputArgs, ItemArgs};
 use super::flags::key_args::SeveralKeyArgs;
-use crate::commands::flags::selector::SelectorArgs;
+use crate::commands::flags::selector::ClusterSelectorArgs;
 use crate::context::Context;
 use crate::output::count;
 use crate::views::diff::indented_diff;
 
 /// Maximum number of changes or clusters listed per group, and of names per sentence, without
-/// `--full`.
+/// `--no-truncate`.
 const LISTED_MAX: usize = 20;
 pub(super) const ORIGIN_UNVERIFIED: &str =
     "origin unverified (the signing key is not pinned on this machine)";
@@ -36,7 +36,7 @@ pub(super) const ORIGIN_UNVERIFIED: &str =
   # Show what changed in one cluster in the last hour
   strongroom changes harbour --kek kek.key
   # Show what changed in production since 14:00
-  strongroom changes --since 14:00 -l env=prod --shares
+  strongroom changes --since 14:00 --cluster-selector env=prod --shares
   # List the changed objects in one namespace, without diffs
   strongroom changes harbour -n shop --since yesterday --brief --kek kek.key")]
 pub struct ChangesArgs {
@@ -50,7 +50,7 @@ pub struct ChangesArgs {
     #[arg(long, value_name = "TIME")]
     pub until: Option<String>,
     #[command(flatten)]
-    selector: SelectorArgs,
+    selector: ClusterSelectorArgs,
     /// The same as the CLUSTER argument; separate several with commas, or repeat the flag
     #[arg(long, value_name = "NAME", value_delimiter = ',', conflicts_with = "selector")]
     pub cluster: Vec<String>,
@@ -69,7 +69,7 @@ pub struct ChangesArgs {
     deleted: bool,
     /// Include routine changes: file timestamps, NeuVector counters, and the raw bytes of Vault
     /// and Consul snapshots
-    #[arg(long)]
+    #[arg(long = "include-routine", alias = "all")]
     pub all: bool,
     #[command(flatten)]
     lines: DiffOutputArgs,
@@ -140,7 +140,7 @@ fn describe(view: &ChangesView, lines: &DiffOutputArgs, flags: &[String]) -> Str
     if view.left_out > 0 {
         let number = view.left_out;
         text.push_str(&format!(
-            "{} hidden (timestamps, counters or snapshot bytes); use --all to show them\n",
+            "{} hidden (timestamps, counters or snapshot bytes); use --include-routine to show them\n",
             count(number as u64, "routine change")
         ));
     }
@@ -223,7 +223,7 @@ fn describe_group(view: &GroupView, most: usize) -> String {
             let each = view.clusters.iter().take(most);
             let each: String = each.map(|of| format!("  {}  {}\n", of.said, points(of))).collect();
             let more = (number > most)
-                .then(|| format!("  ({} more; use --full to show all)\n", number - most));
+                .then(|| format!("  ({} more; use --no-truncate to show all)\n", number - most));
             format!(
                 "{}  {name}  in {number} clusters\n{each}{}",
                 newest.said,
@@ -261,7 +261,7 @@ fn describe_group(view: &GroupView, most: usize) -> String {
         let [added, deleted] = [ItemChangeKind::Added, ItemChangeKind::Deleted].map(number);
         let changed = rest.len() - added - deleted;
         let rest = format!("{added} added, {deleted} deleted, {changed} changed");
-        text.push_str(&format!("  (more: {rest}; use --full to show all)\n"));
+        text.push_str(&format!("  (more: {rest}; use --no-truncate to show all)\n"));
     }
     text
 }

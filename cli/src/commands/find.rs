@@ -15,7 +15,7 @@ use super::changes::{ORIGIN_UNVERIFIED, cluster_names, cluster_notes};
 use super::flags::bucket_args::BucketArgs;
 use super::flags::item_args::ItemArgs;
 use super::flags::key_args::SeveralKeyArgs;
-use super::flags::selector::SelectorArgs;
+use super::flags::selector::ClusterSelectorArgs;
 use crate::context::Context;
 use crate::output::{TextTable, count, is_wide};
 use crate::terminal::prompt;
@@ -31,7 +31,7 @@ const NAMED_MAX: usize = 20;
   # List everything that was deleted in one cluster
   strongroom find --deleted --cluster harbour
   # Find the Secrets with db in their name in production
-  strongroom find db --kind secret -l env=prod --shares
+  strongroom find db --kind secret --cluster-selector env=prod --shares
   # Show which clusters ran an image, and when
   strongroom find --content nginx:1.26
   # Show where a leaked password is used. The password is read from standard input
@@ -52,7 +52,7 @@ pub struct FindArgs {
     #[arg(long, value_name = "NAME", value_delimiter = ',', conflicts_with = "selector")]
     cluster: Vec<String>,
     #[command(flatten)]
-    selector: SelectorArgs,
+    selector: ClusterSelectorArgs,
     #[command(flatten)]
     items: ItemArgs,
     /// Show only objects of this kind, such as secret or deploy; separate several with commas

@@ -78,7 +78,8 @@ fn complete_for_bash(asked: &[OsString]) -> Option<String> {
 /// Builds the clap command with completers attached, for completing `words[at]`.
 fn command(words: &[OsString], at: usize, marks_paths: bool) -> Command {
     let home = std::env::var("HOME").unwrap_or_default();
-    let set = std::env::var_os("STRONGROOM_OPERATOR_DIR").filter(|set| !set.is_empty());
+    let set =
+        std::env::var_os(crate::global_args::user_dir_variable()).filter(|set| !set.is_empty());
     let directory = value_of("--user-dir", words).or(value_of("--operator-dir", words));
     let directory = directory.map(OsString::from).or(set);
     let directory = directory.unwrap_or_else(|| "~/.config/strongroom".into());

@@ -107,6 +107,7 @@ impl ServerProcess {
 /// Removes the driver's `STRONGROOM_*` settings. Children are configured only by arguments.
 pub(super) fn clear_strongroom_env(command: &mut Command) {
     for name in [
+        "STRONGROOM_USER_DIR",
         "STRONGROOM_OPERATOR_DIR",
         "STRONGROOM_OUTPUT",
         "STRONGROOM_LOG",

@@ -7,7 +7,7 @@ use crate::output::count;
 
 /// Formats a diff's lines, indented for printing below the item's name.
 pub(crate) fn indented_diff(rendered: &RenderedChange, indent: usize) -> String {
-    diff_text(rendered, indent, "--full")
+    diff_text(rendered, indent, "--no-truncate")
 }
 
 /// Like [`indented_diff`], for a command in which `full_flag` shows the omitted lines.

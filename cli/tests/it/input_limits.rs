@@ -235,7 +235,7 @@ impl InputFixtures {
             .args(self.with_address(line).split(' '))
             .current_dir(self.directory.path())
             .env_clear()
-            .envs([("PATH", "/usr/bin:/bin"), ("STRONGROOM_OPERATOR_DIR", "c/operator")])
+            .envs([("PATH", "/usr/bin:/bin"), ("STRONGROOM_USER_DIR", "c/operator")])
             .stdin(writers[0].stdout.take().unwrap())
             .output()
             .unwrap();

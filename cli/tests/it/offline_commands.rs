@@ -74,8 +74,14 @@ fn what_kubernetes_variables_set_is_ignored_for_directories() {
 
 #[test]
 fn empty_variables_are_treated_as_unset() {
-    const VARIABLES: [&str; 5] =
-        ["KUBECONFIG", "STRONGROOM_SOCKET", "STRONGROOM_OUTPUT", "STRONGROOM_OPERATOR_DIR", "HOME"];
+    const VARIABLES: [&str; 5] = [
+        "KUBECONFIG",
+        "STRONGROOM_SOCKET",
+        "STRONGROOM_OUTPUT",
+        "STRONGROOM_USER_DIR",
+        "STRONGROOM_OPERATOR_DIR",
+        "HOME",
+    ];
     for (args, expected) in [
         (&["restore", "--cluster", "harbour", "--to-kubernetes"][..], "--kek"),
         (&["status"], "HOME"),
@@ -145,12 +151,21 @@ fn findings_commands_require_user_credentials() {
 }
 
 #[test]
-fn settings_come_from_the_environment_too() {
-    let ran =
-        strongroom().env("STRONGROOM_OPERATOR_DIR", "/nowhere").arg("status").output().unwrap();
-    let text = String::from_utf8(ran.stderr).unwrap();
-    assert!(text.starts_with("error[INVALID_CONFIG]: "), "{text}");
-    assert!(text.contains("/nowhere/operator.toml"), "{text}");
+fn the_user_directory_comes_from_either_variable() {
+    for (new, old, line, expected) in [
+        ("/new", "", "status", "/new/operator.toml"),
+        ("", "/old", "status", "/old/operator.toml"),
+        ("/same", "/same/", "status", "/same/operator.toml"),
+        ("/new", "/old", "status", "are set to different directories"),
+        ("/new", "/old", "backup list --user-dir /flag", "/flag/operator.toml"),
+        ("/new", "/old", "--user-dir /flag backup list", "/flag/operator.toml"),
+    ] {
+        let variables = [("STRONGROOM_USER_DIR", new), ("STRONGROOM_OPERATOR_DIR", old)];
+        let ran = strongroom().envs(variables).args(line.split(' ')).output().unwrap();
+        let text = String::from_utf8(ran.stderr).unwrap();
+        assert_eq!(ran.status.code(), Some(2), "{text}");
+        assert!(text.contains(expected), "{variables:?} {line}: {text}");
+    }
 }
 
 #[test]

@@ -180,7 +180,7 @@ impl Config {
             )
             .with_remedy(
                 "pass the directory that contains operator.toml with --user-dir DIR or \
-                 STRONGROOM_OPERATOR_DIR; `strongroom login` creates one",
+                 STRONGROOM_USER_DIR; `strongroom login` creates one",
             ));
         }
         let file: OperatorToml = config::read(&path)?;

@@ -205,7 +205,7 @@ impl Session {
     pub fn operator_dir(&self) -> Result<PathBuf> {
         self.operator_dir.clone().ok_or_else(|| {
             Error::usage("cannot locate operator.toml: HOME is not set")
-                .with_remedy("pass --user-dir DIR or set STRONGROOM_OPERATOR_DIR")
+                .with_remedy("pass --user-dir DIR or set STRONGROOM_USER_DIR")
         })
     }
 

@@ -159,6 +159,14 @@ fn loss(id: u64, row: &Loss) -> v1::Loss {
     }
 }
 
+/// Whether an audit filter selects an actor: by its kind, by a name, or by its kind or role and a name.
+pub fn actor_matches(filter: &str, kind: &str, role: &str, names: [&str; 2]) -> bool {
+    let is_kind = |word: &str| word == kind || (word, kind) == ("user", "operator");
+    let is_name = |word: &str| !word.is_empty() && names.contains(&word);
+    let is_both = |(first, name): (&str, &str)| (is_kind(first) || first == role) && is_name(name);
+    is_kind(filter) || is_name(filter) || filter.split_once(' ').is_some_and(is_both)
+}
+
 /// Converts a finding to its message. `cluster` is the cluster that the finding refers to, if any.
 pub fn finding(key: &FindingKey, row: &Finding, cluster: Option<&Cluster>) -> v1::Finding {
     let (cluster_id, node_id, cluster_name) = match key.scope {

@@ -85,6 +85,13 @@ const SNAPSHOT_RESTORE: Phrases = &[
     ("until then no point goes by the snapshot's policies", "pruning is paused until you do"),
 ];
 
+/// Agents write these phrases in several kinds of finding, and `apply` parses them.
+const LOSS: Phrases = &[
+    ("last full point: ", "last good backup: "),
+    ("last point with that: ", "last good backup: "),
+    ("last point of the first one: ", "last backup of the previous cluster: "),
+];
+
 /// Returns the displayed form of a finding's message or remedy.
 pub(super) fn finding(kind: &str, stored: &str) -> String {
     let tables = [
@@ -93,10 +100,13 @@ pub(super) fn finding(kind: &str, stored: &str) -> String {
         (RECOVERED_BY_FORCE.name, FORCED_RECOVERY),
         (RESTORED.name, SNAPSHOT_RESTORE),
     ];
-    let Some((_, phrases)) = tables.into_iter().find(|(name, _)| *name == kind) else {
-        return stored.to_owned();
+    let reword = |phrases: Phrases| {
+        phrases.iter().fold(stored.to_owned(), |text, &(from, to)| text.replace(from, to))
     };
-    let text = phrases.iter().fold(stored.to_owned(), |text, &(from, to)| text.replace(from, to));
+    let Some((_, phrases)) = tables.into_iter().find(|(name, _)| *name == kind) else {
+        return reword(LOSS);
+    };
+    let text = reword(phrases);
     with_date(&text).unwrap_or(text)
 }
 

@@ -125,15 +125,13 @@ impl AuditFilter {
     fn matches(&self, entry: &AuditEntry, names: &ClusterNames) -> bool {
         let time = entry.time.as_millis();
         let is_actor = || {
-            let actor = &entry.sender.actor;
-            let (kind, name) = (actor.kind(), actor.name());
-            let shown = match actor {
-                Actor::Agent(cluster) => names.get(cluster).cloned().unwrap_or_default(),
-                _ => String::new(),
-            };
-            [name, shown].into_iter().any(|name| {
-                !name.is_empty() && (name == self.actor || format!("{kind} {name}") == self.actor)
-            }) || kind == self.actor
+            let it = actor(entry, names);
+            coordinator_messages::actor_matches(
+                &self.actor,
+                &it.kind,
+                &it.role,
+                [&it.name, &it.cluster_name],
+            )
         };
         let is_of_cluster = |cluster| {
             entry.subject.cluster == Some(cluster) || entry.sender.actor == Actor::Agent(cluster)

@@ -1,6 +1,6 @@
 // Lists the ten clusters with the oldest backups, then prints each new backup.
 //
-// Usage: client FLEET_ID OPERATOR_DIR HOST:PORT...
+// Usage: client FLEET_ID USER_DIR HOST:PORT...
 package main
 
 import (

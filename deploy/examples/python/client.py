@@ -1,6 +1,6 @@
 """Lists the ten clusters with the oldest backups, then prints each new backup.
 
-Usage: client.py FLEET_ID OPERATOR_DIR HOST:PORT...
+Usage: client.py FLEET_ID USER_DIR HOST:PORT...
 """
 import itertools
 import pathlib

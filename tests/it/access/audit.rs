@@ -212,6 +212,11 @@ async fn check_filters(fleet: &Fleet, all: &[Value]) {
     assert!(!agents.is_empty() && agents.iter().all(|e| e["actor"]["kind"] == "agent"));
     let same = list(&cli, &["--actor", "agent", "--limit", "0"]).await;
     assert_eq!(same.len(), agents.len());
+    let users = list(&cli, &["--actor", "user", "--limit", "0"]).await;
+    assert!(users.iter().all(|e| e["actor"]["kind"] == "operator"));
+    let [role, name] = ["role", "name"].map(|key| users[0]["actor"][key].as_str().expect(key));
+    let shown = list(&cli, &["--actor", &format!("{role} {name}")]).await;
+    assert!(!shown.is_empty() && shown.iter().all(|e| e["actor"]["name"] == name));
     let of = list(&cli, &["--cluster", "harbour", "--act", "commit-point"]).await;
     assert_eq!(of.len(), 1);
     let newest = list(&cli, &["--limit", "2"]).await;

@@ -267,12 +267,26 @@ fn compatibility_comparison_finds_lost_fields_and_metrics() {
     assert_eq!(lost(&old, &metric_labels("a{x=\"3\",z=\"4\"} 1\n")), [".a.y", ".b"]);
 }
 
-/// Checks that `current` has the flags and commands that a release lists in the help of `words`.
-fn check_spellings(program: &Path, words: &[&str], current: &clap::Command) -> usize {
+fn released_help(program: &Path, words: &[&str]) -> String {
     let mut command = Command::new(program);
     clear_inherited_env(&mut command);
     let help = command.args(words).arg("--help").output().expect("the release runs").stdout;
-    let help = String::from_utf8_lossy(&help);
+    String::from_utf8_lossy(&help).into_owned()
+}
+
+/// Tries each word of a release's overview, whose layout differs between releases.
+fn top_level_commands(program: &Path) -> Vec<String> {
+    let help = released_help(program, &[]);
+    let words: std::collections::BTreeSet<&str> = help.split([' ', ',', '\n']).collect();
+    let is_command = |word: &&str| {
+        word.starts_with(char::is_lowercase) && !released_help(program, &[word]).is_empty()
+    };
+    words.into_iter().filter(is_command).map(str::to_owned).collect()
+}
+
+/// Checks that `current` has the flags and commands that a release lists in the help of `words`.
+fn check_spellings(program: &Path, words: &[&str], current: &clap::Command) -> usize {
+    let help = released_help(program, words);
     let (mut checked, mut lists_commands) = (0, false);
     for line in help.lines().take_while(|line| *line != "Examples:") {
         lists_commands = line == "Commands:" || lists_commands && !line.is_empty();
@@ -283,7 +297,15 @@ fn check_spellings(program: &Path, words: &[&str], current: &clap::Command) -> u
                 it.get_long() == Some(flag)
                     || it.get_all_aliases().is_some_and(|all| all.contains(&flag))
             };
-            assert!(current.get_arguments().any(is_it), "{words:?} lost --{flag}");
+            let found = current.get_arguments().find(|it| is_it(it));
+            let found = found.unwrap_or_else(|| panic!("{words:?} lost --{flag}"));
+            if let Some(short) = name.strip_prefix('-').and_then(|rest| rest.chars().next()) {
+                let aliases = found.get_all_short_aliases().unwrap_or_default();
+                assert!(
+                    found.get_short() == Some(short) || aliases.contains(&short),
+                    "{words:?} lost -{short}"
+                );
+            }
             checked += 1;
         } else if lists_commands && line.starts_with("  ") && !["", "help"].contains(&name) {
             let inner =
@@ -300,10 +322,9 @@ async fn compatibility_every_released_command_and_flag_exists() {
     root.build();
     for release in released::all("compatibility_every_released_command_and_flag_exists") {
         let mut checked = 0;
-        for command in root.get_subcommands().filter(|it| it.get_name() != "help") {
-            for name in command.get_all_aliases().chain([command.get_name()]) {
-                checked += check_spellings(&release.program, &[name], command);
-            }
+        for name in top_level_commands(&release.program) {
+            let command = root.find_subcommand(&name).unwrap_or_else(|| panic!("lost {name}"));
+            checked += check_spellings(&release.program, &[&name], command);
         }
         assert!(checked > 200, "{}: {checked} flags", release.commit);
     }

@@ -96,8 +96,10 @@ async fn changes_show_file_diffs_and_hide_keys() {
         assert!(change["note"].as_str().is_some_and(|output| output.contains(note)), "{change}");
         assert_eq!((&change["lines"], &change["content"]), (&json!([]), &json!(true)));
     }
-    let full =
-        run_human_output(&[&agent], &[&diff[..], &["--full"]].concat()).await.success().stdout;
+    let full = run_human_output(&[&agent], &[&diff[..], &["--no-truncate"]].concat())
+        .await
+        .success()
+        .stdout;
     assert!(full.matches("    + 2\n").count() == 100 && !(full + &keys.stdout).contains("hunter"));
     let nowhere = run_with_kek(&agent, &[&diff[..], &["-n", "shop"]].concat()).await;
     nowhere.assert_refused("no such namespace", Code::NothingMatches, &["-n shop"]);
@@ -168,7 +170,7 @@ async fn changes_group_clusters_and_report_unreadable_ones() {
     std::fs::remove_file(dock.source.join("till/prices")).expect("removed");
     let _ = dock.backup().await;
 
-    let ask = ["changes", "--since", &times[0], "--selector", "env=prod,sea"];
+    let ask = ["changes", "--since", &times[0], "--cluster-selector", "env=prod,sea"];
     let answer = run_json_output(&[quay, dock], &ask).await;
     let groups = answer["groups"].as_array().expect("groups");
     let each = |list: &Value, key: &str| -> Value {
@@ -213,10 +215,12 @@ async fn changes_group_clusters_and_report_unreadable_ones() {
         each(&entry(&whole["groups"], "/within", "web")["clusters"], "cluster"),
         json!(["quay", "lab", "dock"])
     );
+    let (_, message) = run_with_kek(dock, &["history", "dock"]).await.error();
+    assert!(message.contains("no object specified"), "{message}");
     for (arguments, code, expected) in [
         (&["--cluster", "quay"][..], Code::WrongKey, "quay"),
         (&["--cluster", "dock,mole"], Code::ClusterNotFound, "mole"),
-        (&["--selector", "env=prd"], Code::NothingMatches, "env=prd"),
+        (&["-l", "env=prd"], Code::NothingMatches, "env=prd"),
         (&["--selector", "env in prod"], Code::InvalidArgument, "env in prod"),
         (&["--cluster", "dock", "--source", "vault"], Code::NothingMatches, "--source vault"),
         (&["--since", "1h ago", "--until", "2h ago"], Code::InvalidArgument, "before --since"),

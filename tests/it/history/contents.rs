@@ -163,7 +163,7 @@ async fn kubernetes_past_answers_the_questions_of_a_security_incident() {
     assert!(!feed.contains("sh.helm.release") && !feed.contains("mallory"), "{feed}");
     let subject = r#"+ subjects[mallory].name: "mallory""#;
     let contents = [subject, r#"- spec.schedule: "0 * * * *""#, "+ data.token: (hidden)"];
-    assert_mentions(run("changes --full").await, &contents);
+    assert_mentions(run("changes --no-truncate").await, &contents);
     assert_mentions(run("backup history rolebinding/backdoor").await, &[subject]);
     assert_mentions(run("history cronjob/report").await, &["+ spec.schedule", contents[1]]);
     for flags in ["--deleted", "--kind cj", "--name repo"] {
@@ -179,5 +179,5 @@ async fn kubernetes_past_answers_the_questions_of_a_security_incident() {
     let feed = run("changes").await;
     let command = format!("strongroom restore {}@{last} --namespace shop", agent.cluster);
     assert_mentions(&feed, &["namespace shop was deleted with 1 object", &command]);
-    assert!(!run("changes --full").await.contains("extended attribute"));
+    assert!(!run("changes --no-truncate").await.contains("extended attribute"));
 }

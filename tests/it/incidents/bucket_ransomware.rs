@@ -90,7 +90,7 @@ async fn incident_ransomware_in_the_bucket() {
     set_variables(&mut site, &s3, &variables);
 
     // One command restores the cluster, even without a login.
-    site.run(&format!("STRONGROOM_OPERATOR_DIR=none {restore}")).await;
+    site.run(&format!("STRONGROOM_USER_DIR=none {restore}")).await;
     assert_eq!(site.run(PASSWORD).await, "hunter2");
 
     assert_eq!(ids(site.json(list).await), backups);

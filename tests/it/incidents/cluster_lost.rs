@@ -83,7 +83,7 @@ impl Site {
         command.env("PATH", format!("{}:{path}", text(&self.path("bin"))));
         command.env("HOME", self.fleet.directory());
         command.env("KUBECONFIG", self.server().kubeconfig("admin"));
-        command.env("STRONGROOM_OPERATOR_DIR", self.fleet.operator());
+        command.env("STRONGROOM_USER_DIR", self.fleet.operator());
         Cli::finish(command).await
     }
 
@@ -247,7 +247,7 @@ async fn incident_lost_cluster_starts_a_new_lineage() {
     let restored = site.run(RESTORE).await;
     assert!(site.server().has(PASSWORD).await);
     // A user who is not logged in installs nothing.
-    let line = format!("STRONGROOM_OPERATOR_DIR=$HOME/none; {}", last_line(&restored));
+    let line = format!("STRONGROOM_USER_DIR=$HOME/none; {}", last_line(&restored));
     assert_ne!(site.try_run(&line).await.exit, 0);
     assert!(!site.server().has(DEPLOYMENT).await);
     site.run(last_line(&restored)).await;

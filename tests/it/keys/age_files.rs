@@ -210,7 +210,7 @@ async fn age_protects_personal_keys_and_rotated_shares() {
     };
     let fleet = Fleet::start_single().await;
     let admin = User::new(&fleet, "root", Role::Admin).await;
-    it.env.push(("STRONGROOM_OPERATOR_DIR".into(), admin.directory.clone().into()));
+    it.env.push(("STRONGROOM_USER_DIR".into(), admin.directory.clone().into()));
     let key = admin.directory.join("personal.key");
     let (key, shares) = (text(&key), share_flags(&fleet.recovery_shares()));
     let fingerprint = async |flags: &str| {

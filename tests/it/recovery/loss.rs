@@ -113,7 +113,7 @@ async fn operations_fleet_is_restored_from_the_bucket_alone() {
     let (address, [one, two, three]) = (port.address(), shares(&fleet));
     let (url, credentials) = (s3.url("bundles"), s3.variables());
     let mut variables = vec![
-        ("STRONGROOM_OPERATOR_DIR", text(&operator)),
+        ("STRONGROOM_USER_DIR", text(&operator)),
         ("BUCKET_URL", url.as_str()),
         ("FLAGS", "--old-fleet-is-off"),
         ("SHARE_1", text(&one)),
@@ -197,7 +197,7 @@ async fn operations_both_histories_are_recovered_after_a_total_rollback() {
     let (snapshot, old) = (root.join("saved.snapshot"), root.join("old"));
     let (address, [one, two, three]) = (fleet.hosts[0].address().to_owned(), shares(&fleet));
     let variables = [
-        ("STRONGROOM_OPERATOR_DIR", text(&operator)),
+        ("STRONGROOM_USER_DIR", text(&operator)),
         ("SNAPSHOT", text(&snapshot)),
         ("OLD", text(&old)),
         ("SHARE_1", text(&one)),
@@ -250,7 +250,7 @@ async fn operations_fleet_recovers_from_disk_and_quorum_loss() {
     let joins = async |page: &mut Runbook, name: &str, address: &str| {
         let host = root.join(name);
         let variables =
-            [("STRONGROOM_OPERATOR_DIR", text(&operator)), ("NEW", name), ("ADDRESS", address)];
+            [("STRONGROOM_USER_DIR", text(&operator)), ("NEW", name), ("ADDRESS", address)];
         let token = token_in(&page.run_in(&host, &variables).await);
         page.run_in(&host, &[&variables[..], &[("TOKEN", &*token)]].concat()).await;
         page.run_in(&host, &variables).await;
@@ -263,7 +263,7 @@ async fn operations_fleet_recovers_from_disk_and_quorum_loss() {
     std::fs::remove_dir_all(fleet.hosts[2].directory()).expect("the disk is lost");
     let mut page = Runbook::for_new_hosts(&root.join("one-disk"), "one-disk-lost.md");
     let lost = fleet.hosts[2].name().to_owned();
-    let variables = [("STRONGROOM_OPERATOR_DIR", text(&operator)), ("LOST", &*lost)];
+    let variables = [("STRONGROOM_USER_DIR", text(&operator)), ("LOST", &*lost)];
     page.run_in(&root.join("desk"), &variables).await;
     joins(&mut page, "four", &addresses[0]).await;
     let seen = page.run_in(&root.join("desk"), &variables).await;
@@ -278,7 +278,7 @@ async fn operations_fleet_recovers_from_disk_and_quorum_loss() {
     let (left, name) = (root.join("left"), fleet.hosts[0].name().to_owned());
     Runbook::link_coordinator_dir(&left, fleet.hosts[0].directory());
     let mut page = Runbook::for_new_hosts(&root.join("majority"), "majority-lost.md");
-    let variables = [("STRONGROOM_OPERATOR_DIR", text(&operator)), ("NODE", &*name)];
+    let variables = [("STRONGROOM_USER_DIR", text(&operator)), ("NODE", &*name)];
     page.run_in(&left, &variables).await;
     let output = page.run_in(&left, &variables).await;
     assert!(output.contains("recovered-by-force") && output.contains("harbour@2"), "{output}");
@@ -319,7 +319,7 @@ async fn operations_lost_cluster_is_restored_and_resumes_backups() {
         ["harbour-2.srx", "target", "cluster-keys", "new-agent"].map(at);
     let (operator, [one, two, three]) = (fleet.operator(), shares(&fleet));
     let variables = [
-        ("STRONGROOM_OPERATOR_DIR", text(&operator)),
+        ("STRONGROOM_USER_DIR", text(&operator)),
         ("CLUSTER", "harbour"),
         ("POINT", "harbour@2"),
         ("EXPORT", text(&export)),
@@ -439,7 +439,7 @@ async fn operations_shares_recover_lost_admin_access() {
     let mut page = Runbook::for_new_hosts(&fleet.directory().join("runbook"), "admins-lost.md");
     let variables = [
         ("ADMIN", "admin"),
-        ("OPERATOR_DIR", text(&new)),
+        ("USER_DIR", text(&new)),
         ("SHARE_1", a),
         ("SHARE_2", b),
         ("SHARE_3", c),

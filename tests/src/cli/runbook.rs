@@ -198,7 +198,7 @@ impl Runbook {
         clear_inherited_env(&mut command);
         let path = std::env::var("PATH").unwrap_or_default();
         command.env("PATH", format!("{}:{path}", self.bin.display()));
-        command.env("STRONGROOM_OPERATOR_DIR", &self.operator);
+        command.env("STRONGROOM_USER_DIR", &self.operator);
         command.env("RUNBOOK_UNITS", units());
         if let Some(node) = node {
             self.hosts.push(node.directory().to_owned());

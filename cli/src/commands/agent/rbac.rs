@@ -27,7 +27,7 @@ pub struct RbacArgs {
     #[arg(long, value_name = "NAME", default_value = "strongroom-agent")]
     pub name: String,
     /// Namespace of the ServiceAccount
-    #[arg(long, value_name = "NAME", default_value = "strongroom")]
+    #[arg(long, short, value_name = "NAME", default_value = "strongroom")]
     pub namespace: String,
     /// Include the permissions that restores need
     #[arg(long)]

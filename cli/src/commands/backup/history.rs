@@ -20,6 +20,7 @@ use crate::views::diff::indented_diff;
 
 /// Arguments of `history`.
 #[derive(Debug, Args)]
+#[command(override_usage = "strongroom history [OPTIONS] [CLUSTER] <OBJECT>")]
 #[command(after_help = "Examples:
   # List every version of a Secret, with the commands that restore them
   strongroom history secret/db -n shop --cluster harbour --kek kek.key -o wide

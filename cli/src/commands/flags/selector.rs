@@ -22,6 +22,26 @@ impl SelectorArgs {
     }
 }
 
+// For commands that list objects, where `-l` would be expected to select those.
+#[derive(Debug, Args)]
+#[group(skip)]
+pub(crate) struct ClusterSelectorArgs {
+    /// Select clusters by label, such as env=prod, env!=lab, 'env in (a,b)' or '!env'
+    #[arg(
+        long = "cluster-selector",
+        alias = "selector",
+        short_alias = 'l',
+        value_name = "SELECTOR"
+    )]
+    selector: Vec<String>,
+}
+
+impl ClusterSelectorArgs {
+    pub(crate) fn parse(&self) -> Result<Selector> {
+        Selector::parse("--cluster-selector", &self.selector)
+    }
+}
+
 // One cluster by name, or several by label.
 #[derive(Debug, Args, Default)]
 #[group(skip)]

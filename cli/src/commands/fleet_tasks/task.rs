@@ -73,8 +73,8 @@ pub(crate) struct TaskArgs {
     /// Name of the cluster. Same as --cluster
     #[arg(value_name = "CLUSTER", conflicts_with_all = ["cluster", "selector", "all"], value_parser = NonEmptyStringValueParser::new())]
     cluster_name: Option<String>,
-    /// Ask this cluster's agent; repeat the flag for several clusters
-    #[arg(long, value_name = "NAME", conflicts_with_all = ["selector", "all"], value_parser = NonEmptyStringValueParser::new())]
+    /// Ask this cluster's agent; separate several with commas, or repeat the flag
+    #[arg(long, value_name = "NAME", value_delimiter = ',', conflicts_with_all = ["selector", "all"], value_parser = NonEmptyStringValueParser::new())]
     pub(crate) cluster: Vec<String>,
     #[command(flatten)]
     selector: SelectorArgs,

@@ -19,8 +19,8 @@ pub struct RecoverArgs {
     /// Backup file from `strongroom backup export`. Can be repeated
     #[arg(long, value_name = "FILE", required = true)]
     pub from: Vec<PathBuf>,
-    /// Use only the backups of this cluster. Can be repeated
-    #[arg(long, value_name = "NAME")]
+    /// Use only the backups of this cluster; separate several with commas, or repeat the flag
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
     pub cluster: Vec<String>,
     /// Directory for the keys, created if necessary. Each backup gets a subdirectory
     #[arg(long, value_name = "DIR")]

@@ -124,7 +124,7 @@ pub struct RestoreArgs {
     /// Print the differences, with secrets hidden, and change nothing
     #[arg(long, help_heading = GENERAL)]
     pub diff: bool,
-    /// Restore into this directory, creating it if needed
+    /// Restore into this directory, creating it if needed. Secrets in it are not encrypted
     #[arg(long, value_name = "DIR", help_heading = "Directory")]
     pub to: Option<PathBuf>,
     /// Write only Kubernetes objects, as manifests, and print the kubectl command that applies them

@@ -35,7 +35,7 @@ pub struct StatusArgs {
     /// Read from any one coordinator, without a quorum; the result may be out of date
     #[arg(long)]
     pub stale: bool,
-    /// Retry for 15 seconds if there is no quorum, for example right after starting the coordinators
+    /// Wait up to 15 seconds until the coordinators have a quorum, for example after starting them
     #[arg(long)]
     pub wait: bool,
 }

@@ -61,16 +61,16 @@ pub struct ListArgs {
     /// Show only events until this time. A date means the end of that day
     #[arg(long, value_name = "TIME")]
     pub until: Option<String>,
-    /// Filter by actor: a name, a kind (operator, agent, coordinator, token, console), or both,
-    /// such as "agent harbour". `token` is a client that used a token. `console` is a command
+    /// Filter by actor: a name, a kind (user, agent, coordinator, token, console), or the text
+    /// of the ACTOR column, such as "admin alice". `token` is a client that used a token. `console` is a command
     /// run on a stopped coordinator's files
     #[arg(long, value_name = "ACTOR")]
     pub actor: Option<String>,
-    /// Filter by action, as shown in the ACTION column
+    /// Filter by action, as shown in the ACTION column: `restore`, or `commit-point` for a backup
     #[arg(long = "action", alias = "act", value_name = "ACTION")]
     pub act: Option<String>,
-    /// Same as the CLUSTER argument
-    #[arg(long, value_name = "CLUSTER")]
+    /// The same as the CLUSTER argument
+    #[arg(long, value_name = "NAME")]
     pub cluster: Option<String>,
     /// Show only refused requests
     #[arg(long)]

@@ -273,21 +273,25 @@ impl AuditFilter {
         let is_one = |wanted: &Option<String>, of: &[Option<&String>]| {
             wanted.as_ref().is_none_or(|wanted| of.contains(&Some(wanted)))
         };
-        let names = [Some(&actor.name), actor.cluster.as_ref()];
-        let long = names.map(|name| name.map(|name| format!("{} {name}", actor.kind)));
-        let [long_id, long_name] = &long;
+        let is_actor = |wanted: &str| {
+            let [role, cluster] =
+                [&actor.role, &actor.cluster].map(|it| it.as_deref().unwrap_or_default());
+            coordinator_messages::actor_matches(wanted, &actor.kind, role, [&actor.name, cluster])
+        };
         let agent = (actor.kind == "agent").then_some(&actor.name);
         (self.since.map_or(0, LogTime::as_millis)..=self.until.map_or(u64::MAX, LogTime::as_millis))
             .contains(&entry.time_ms)
             && is_one(&self.act, &[Some(&entry.act)])
             && (!self.refused || entry.code.is_some())
-            && is_one(
-                &self.actor,
-                &[names[0], names[1], Some(&actor.kind), long_id.as_ref(), long_name.as_ref()],
-            )
+            && self.actor.as_deref().is_none_or(is_actor)
             && is_one(
                 &self.cluster,
-                &[subject.cluster_id.as_ref(), subject.cluster.as_ref(), agent, names[1]],
+                &[
+                    subject.cluster_id.as_ref(),
+                    subject.cluster.as_ref(),
+                    agent,
+                    actor.cluster.as_ref(),
+                ],
             )
     }
 }

@@ -291,7 +291,7 @@ async fn search_repository(
     let (session, text) = (repository.session(), options.object.as_str());
     let cluster = match &options.cluster {
         Some(cluster) => cluster.clone(),
-        None => only_cluster(repository).await?,
+        None => only_cluster(repository, text).await?,
     };
     let mut heads = Mutex::new(repository.heads()?);
     let backups = repository.open_history(&cluster, None, keys, &heads).await?;
@@ -335,9 +335,12 @@ async fn search_repository(
     Ok(HistorySearchResult { cluster, files, bucket, timeline, rendered, unread, alike, kinds })
 }
 
-async fn only_cluster(repository: &Repository) -> Result<String> {
+async fn only_cluster(repository: &Repository, object: &str) -> Result<String> {
     match &repository.clusters().await?[..] {
         [only] => Ok(only.name.clone()),
+        all if all.iter().any(|it| it.name == object) => Err(Error::usage("no object specified").with_remedy(format!(
+            "name one after the cluster, such as secret/db, or run `strongroom changes {object}`"
+        ))),
         _ => Err(Error::usage("no cluster specified").with_remedy("pass --cluster NAME")),
     }
 }

@@ -98,7 +98,7 @@ async fn agent_reports_emptied_source_and_holds_last_backup() {
     let findings = agent.findings().await;
     assert_eq!((&findings[0]["kind"], &findings[0]["subject"]), (&KIND.into(), &"conf".into()));
     let message = findings[0]["message"].as_str().expect("words");
-    let expected = format!("the source had 2 items and now has 0; last full point: {full}");
+    let expected = format!("the source had 2 items and now has 0; last good backup: {full}");
     assert_eq!(message, expected);
     assert!(!findings.to_string().contains("secret-plan"), "invariant K1");
     assert_eq!(findings[0]["held_points"], serde_json::json!([full]));

@@ -43,7 +43,7 @@ async fn kubernetes_operator_rules_adapt_restores_and_copies() {
     shell.run("kubectl patch application/a --type merge -p 'status: {reconciledAt: two}'").await;
     assert_eq!(shell.restore("-n shop").await.success().json()["changed"], false);
     let sequence = shell.agent.backup().await;
-    for (flags, is_listed) in [(&[][..], false), (&["--all"], true)] {
+    for (flags, is_listed) in [(&[][..], false), (&["--include-routine"], true)] {
         let key = shell.agent.kek();
         let command = [
             &["changes", "--cluster", &shell.agent.cluster, "--kek", key.to_str().unwrap()],

@@ -75,7 +75,7 @@ pub enum FleetCommand {
   strongroom fleet confirm-time")]
     ConfirmTime {
         /// Do not ask for confirmation in a terminal
-        #[arg(long)]
+        #[arg(long, short)]
         yes: bool,
     },
     /// Send a test message to each notification receiver

@@ -75,7 +75,7 @@ pub struct RecoverArgs {
     #[arg(long)]
     no_wait: bool,
     /// Do not ask for confirmation in a terminal
-    #[arg(long)]
+    #[arg(long, short)]
     yes: bool,
     /// Namespace of the release, whose pods are waiting
     #[arg(short, long, value_name = "NAMESPACE", conflicts_with_all = MACHINE_FLAGS, help_heading = KUBERNETES)]

@@ -216,8 +216,8 @@ pub struct RemoveSignerArgs {
 #[derive(Debug, Args)]
 #[group(skip)]
 struct ChoiceArgs {
-    /// Select a cluster by name; repeat the flag for several clusters
-    #[arg(long, value_name = "NAME", conflicts_with = "selector", value_parser = NonEmptyStringValueParser::new())]
+    /// Select a cluster by name; separate several with commas, or repeat the flag
+    #[arg(long, value_name = "NAME", value_delimiter = ',', conflicts_with = "selector", value_parser = NonEmptyStringValueParser::new())]
     cluster: Vec<String>,
     #[command(flatten)]
     selector: SelectorArgs,

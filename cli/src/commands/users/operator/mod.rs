@@ -119,7 +119,7 @@ pub struct AddArgs {
     #[arg(long)]
     pub again: bool,
     /// Lifetime of the token, such as 90s, 2h or 7d
-    #[arg(long, value_name = "TIME", requires = "role", default_value = "2h", value_parser = datetime::parse_duration_ms)]
+    #[arg(long, alias = "ttl", value_name = "TIME", requires = "role", default_value = "2h", value_parser = datetime::parse_duration_ms)]
     pub expires: u64,
     /// The fleet's public recovery key. Enrollment fails if the coordinators report a different
     /// public key [default: recovery.pub in --user-dir]
