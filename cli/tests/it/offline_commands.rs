@@ -74,7 +74,7 @@ fn what_kubernetes_variables_set_is_ignored_for_directories() {
 
 #[test]
 fn empty_variables_are_treated_as_unset() {
-    const VARIABLES: [&str; 5] = [
+    const VARIABLES: [&str; 6] = [
         "KUBECONFIG",
         "STRONGROOM_SOCKET",
         "STRONGROOM_OUTPUT",
