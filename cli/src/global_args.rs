@@ -20,9 +20,15 @@ pub(crate) fn user_dir_variable() -> &'static str {
     set.unwrap_or(USER_DIR_VARIABLES[0])
 }
 
-/// Whether the two variables name different directories, which can belong to different fleets.
-pub(crate) fn user_dir_variables_conflict() -> bool {
-    matches!(USER_DIR_VARIABLES.map(directory_in), [Some(new), Some(old)] if new != old)
+/// Returns an error message if the two variables name different directories, which can belong to different fleets.
+pub(crate) fn user_dir_conflict() -> Option<String> {
+    let [new, old] = USER_DIR_VARIABLES;
+    let resolve = |name| directory_in(name).map(|path| path.canonicalize().unwrap_or(path));
+    let (one, other) = (resolve(new)?, resolve(old)?);
+    (one != other).then(|| {
+        let (one, other) = (one.display(), other.display());
+        format!("{new} is {one}, but its earlier name {old} is {other}; unset the one that you do not want")
+    })
 }
 
 /// Flags shared by all commands.

@@ -21,7 +21,7 @@ use crate::commands::control_plane::{coordinator, fleet, node, snapshot};
 use crate::commands::fleet_tasks::pending;
 use crate::commands::users::{audit, operator};
 use crate::commands::{about, agent, backup, cluster, explain, finding, key, restore, status};
-use crate::global_args::{Format, GlobalArgs, USER_DIR_VARIABLES, user_dir_variables_conflict};
+use crate::global_args::{Format, GlobalArgs, user_dir_conflict};
 use crate::{dev, exit_codes, output};
 
 /// Make encrypted backups of Kubernetes cluster configuration and secrets
@@ -266,12 +266,8 @@ fn try_parse_with(
         return Err(command.error(ErrorKind::InvalidValue, words));
     }
     if matches.value_source("operator_dir") == Some(ValueSource::EnvVariable)
-        && user_dir_variables_conflict()
+        && let Some(words) = user_dir_conflict()
     {
-        let [new, old] = USER_DIR_VARIABLES;
-        let words = format!(
-            "{new} and its earlier name {old} are set to different directories; unset one of them"
-        );
         return Err(clap::Error::raw(ErrorKind::ArgumentConflict, words));
     }
     let mut cli = Cli::from_arg_matches(&matches)?;

@@ -80,7 +80,9 @@ impl Demo<'_> {
         let root = self.state.root().to_string_lossy();
         text.push_str(&format!("\nTry it in another terminal:\n  cd {}\n", quoted(&root)));
         let (program, directory) = self.program();
-        text.push_str("  export STRONGROOM_USER_DIR=$PWD/operator");
+        // Override the name that the user's shell already sets.
+        let variable = crate::global_args::user_dir_variable();
+        text.push_str(&format!("  export {variable}=$PWD/operator"));
         text.push_str(&format!(" KUBECONFIG=$PWD/{EMPTY_KUBECONFIG}"));
         if let Some(directory) = directory {
             text.push_str(&format!(" PATH={}:$PATH", quoted(&directory)));

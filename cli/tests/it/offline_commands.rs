@@ -156,7 +156,8 @@ fn the_user_directory_comes_from_either_variable() {
         ("/new", "", "status", "/new/operator.toml"),
         ("", "/old", "status", "/old/operator.toml"),
         ("/same", "/same/", "status", "/same/operator.toml"),
-        ("/new", "/old", "status", "are set to different directories"),
+        ("/new", "/old", "status", "is /new, but its earlier name STRONGROOM_OPERATOR_DIR is /old"),
+        ("/usr", "/usr/bin/..", "status", "/usr/operator.toml"),
         ("/new", "/old", "backup list --user-dir /flag", "/flag/operator.toml"),
         ("/new", "/old", "--user-dir /flag backup list", "/flag/operator.toml"),
     ] {

@@ -356,6 +356,9 @@ async fn export_and_snapshot(fleet: &Fleet, viewer: &Cli) {
     assert_eq!(seen["continues"], exported["head"], "{seen}");
     let events = alone.json(&["audit", "list", "--file", &later, "--act", "export-audit"]).await;
     assert_eq!(events.as_array().map(Vec::len), Some(2), "{events}");
+    let by_name = alone.table_command(&["audit", "list", "harbour", "--file", &later]);
+    let by_name = Cli::finish(by_name).await.success();
+    assert!(by_name.stderr.contains("pass the cluster's ID"), "{}", by_name.stderr);
     viewer.json(&["audit", "verify", "--continues", &later]).await;
     let refused = alone.run(&["audit", "verify", &export, "--continues", &later]).await;
     refused.assert_refused("of before", Code::Rollback, &["--continues"]);

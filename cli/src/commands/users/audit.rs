@@ -181,7 +181,15 @@ async fn warn_unmatched(arguments: &ListArgs, context: &Context) -> Result<()> {
         let Some(value) = value else { continue };
         is_combination = true;
         if find(&alone, None, None, 1, context).await?.is_empty() {
-            context.screen.warn(&format!("{flag} {value:?} matches no event in the audit log"));
+            let names_cluster = flag == "--cluster" || value.starts_with("agent ");
+            let hint = if names_cluster && all.file.is_some() {
+                "; for an audit export, pass the cluster's ID instead of its name"
+            } else {
+                ""
+            };
+            context
+                .screen
+                .warn(&format!("{flag} {value:?} matches no event in the audit log{hint}"));
             is_explained = true;
         }
     }
