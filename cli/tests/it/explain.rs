@@ -240,12 +240,10 @@ fn section(kind: &FindingKind) -> String {
     let _ = writeln!(text, "{}", wrapped(&format!("- **Fix**: {}", linked(kind.remedy))));
     match kind.end {
         FindingEnd::ByItself => {}
-        FindingEnd::ByPerson => {
-            text.push_str("- **Clears**: only with `strongroom finding clear`\n")
-        }
+        FindingEnd::ByPerson => text.push_str("- **Clears**: only manually\n"),
         FindingEnd::Either => {
             text.push_str(
-                "- **Clears**: automatically, or with `strongroom finding clear` if the condition is intended\n",
+                "- **Clears**: automatically, or manually if the condition is intended\n",
             );
         }
     }
