@@ -546,6 +546,72 @@ use_all! {
         (sealed_namespace_of);
 }
 
+// The additions of release 0.4.0.
+#[rustfmt::skip]
+use_all! {
+    client: Client (grants_matching missing_for_restore is_signer resolve_user revoke_login
+        repository clear_loss) Error (found_in_bucket_at);
+    client::access: AccessListView {former_admins} GrantView {outside_limit is_inactive};
+    client::access::audit: explain_divergence;
+    client::access::tokens::clusters: ClusterTokenView {creator};
+    client::access::users: EndedToken {id purpose} EnrolledUser {name role has_grant is_signer}
+        OperatorView {invited_by} UserRevokedView {ended_tokens unknown_tokens enrolled_users
+        joined_coordinators enrolled_clusters};
+    client::backup: BucketReader (open_at time) ChangeView {helm_summary restores} ContentMatchView
+        {field value first_point last_point first_seen last_seen ended first_seen_local ended_local}
+        ContentQuery {secrets} (public secret fields) FoundItem {matches} ItemHistory {title}
+        ItemRestoreView {cluster last_point restore_args} item_title;
+    client::backup::formats::server_file: ServerFile [Snapshot NeuVectorExport] (detect diagnose
+        is_safety_file has_backup_id existing_key_file key_file);
+    client::fleet::findings: FindingView {loss} (last_good_point) LossView {id last_good_point
+        end_point items routine expires merged};
+    client::fleet::protection: ProtectionView {locked_until};
+    client::fleet::report: ClusterReport {locked_until};
+    client::fleet::status: retain_cluster;
+    client::fleet::verdict::kind: NOT_RESUMED;
+    client::restore: BackupBeforeDeletion {alternatives} ItemView {data_loss} ReportView {notes}
+        ServerAccess {vault consul neuvector} TargetSummary {data_loss_conflicts} UndoCommand (new)
+        UndoItem {data_loss lines} UndoOptions {allows_data_loss servers} UndoReport {is_complete}
+        UndoTargetView {notes} WriteLog (log_created_to add_created finish_created has_changes)
+        before_loss;
+    client::restore::agent_reinstall: write_agent_token;
+    client::server::fleet_recovery: HelmTarget (snapshots_url) MachineTarget (snapshots_url
+        lost_settings) copy_bucket_at;
+    coordinator::config: SharedFleetSettings (unreadable_files absent_sections table section);
+    coordinator::snapshot_file: RestorableSnapshot (set_audit_log catalog_records);
+    neuvector_format: Export (clear);
+    point: OpenedPoint (with_only);
+    point::diff::field_managers: ChangeAttribution (of_writes);
+    point::items::content_query: FieldMatch {field value};
+    point::items::document: DocumentBody [Fields Text Description Unavailable] (diff) SecretDisplay
+        [Masked Fingerprinted Revealed] (hide hide_fields);
+    point::point_store: PointInfo (is_server_file);
+    point::restore: PlanValidation {report} RestorePlan (data_loss_conflicts) TargetReport {remarks
+        missing_data} UndoItemState [Previous Restored Changed] WriteResult [Written Deleted
+        Unchanged];
+    proto::fleet_client: FleetClient (separate_channel);
+    proto_types: Code [Internal InvalidArgument InvalidConfig LocalIo Unavailable DeadlineExceeded
+        Busy AddressInUse Unauthenticated PermissionDenied SsoNotConfigured SsoLoginRefused
+        SsoUnavailable WrongFleet StaleEpoch StaleHead LeaseGone SessionExpired UpdatesGone
+        KeyBundleIncomplete BundleNotDurable LevelTooLow TimeFrozen DigestMismatch TooLarge
+        AlreadyExists ClusterNotFound PointNotFound BundleNotFound NothingMatches Damaged
+        UnsupportedVersion BadSignature WrongCluster Rollback NotEqual Partial NotReady WrongKey
+        KeyMissing KeyTooShort Conflict UploadFirst NoSpace ResourceExhausted LimitReached] (ALL
+        as_str is_retryable exit_code meaning remedy LIST_CLUSTERS LIST_BACKUPS) FleetId (LEN ZERO
+        from_bytes from_slice random as_bytes is_zero short) KeyFingerprint (LEN ZERO from_bytes
+        from_slice random as_bytes is_zero short of of_recovery_key) NodeId (new get next) Sequence
+        (new get next) SigningPublicKey (LEN ZERO from_bytes from_slice random as_bytes is_zero
+        short fingerprint);
+    source_neuvector::restore: NeuVectorTarget {connection into_cluster namespace addresses tls
+        store_secret key login keeps_sessions leaves_newer wait slow restorer};
+    source_vault::consul::restore: ConsulTarget {address tls token overrides};
+    source_vault::restore: VaultTarget {addresses app_binding connection tls token keys keys_to
+        version may_be_another may_restart_pods};
+    vault_format: Snapshot (root_tokens_fingerprint);
+    vault_format::vault: DecryptedVault (revived_credentials) VaultCatalog {damaged tokens}
+        (damage_of);
+}
+
 /// Uses the methods that the list cannot name: those of traits, and those with generic arguments.
 #[rustfmt::skip]
 fn use_other_methods(client: &Client, session: &Session, changes: &client::backup::ChangesRequest) {
@@ -581,6 +647,19 @@ fn use_other_methods_0_3<T: RecoveryTarget>(client: &Client, session: &Session) 
     let stop = std::ops::ControlFlow::Break(());
     let _ = |changes, names| client.change_feed(changes, names, &[], move |_| stop);
     let _ = |request| client.find_progressively(request, &[], move |_| stop);
+}
+
+/// Uses the trait methods and generic methods that release 0.4.0 added.
+#[rustfmt::skip]
+fn use_other_methods_0_4<T: RecoveryTarget>(client: &Client, repository: &client::backup::Repository) {
+    let _ = (<dyn RestoreObserver>::selected_loss, <dyn RestoreObserver>::credential_args,
+        <dyn UndoObserver>::options, T::update_settings);
+    let _ = |key, options, holders| client.rotate_recovery_key_if(key, options, holders, |_, _| Ok(()));
+    let stop = std::ops::ControlFlow::Break(());
+    let _ = |changes, names| repository.filtered_changes(changes, names, false, &[], move |_| stop);
+    let _ = |request| repository.search(request, None, &[], move |_| stop);
+    let _ = |log: &client::restore::WriteLog, report| log.finish_batch(std::iter::empty(), report);
+    let _ = |item| client::restore::UndoItem::keep(item, "");
 }
 
 /// The example program of release 0.2.0.
