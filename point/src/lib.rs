@@ -20,7 +20,7 @@ pub mod progress;
 pub mod restore;
 pub mod retry_log;
 pub mod source;
-#[cfg(any(test, feature = "testing"))]
+#[doc(hidden)]
 pub mod testing;
 pub mod text;
 #[doc(hidden)]

@@ -19,8 +19,9 @@ const ENCRYPTED_FIELDS: &str = "bind_password x509_cert signing_cert signing_key
     accountID apikey providerId personal_access_token auth_token gitlab_private_token \
     access_key_id secret_access_key json_key secret ca_cert client_key client_cert";
 
-/// The start of every salt that the mock generates. It selects one round of key derivation instead
-/// of 600,000, also in the test build of strongroom. The fixtures and real exports have real salts.
+/// The start of every salt that the mock generates. In debug builds of the mock and of strongroom,
+/// it selects one round of key derivation instead of 600,000. The fixtures and real exports have real
+/// salts.
 const SALT_PREFIX: &[u8] = b"counterpart:";
 
 /// Encrypts and decrypts fields as a specific controller version does.
@@ -165,7 +166,7 @@ fn cipher(key: &[u8], salt: &[u8]) -> Aes256Gcm {
 /// Derives a key with PBKDF2. Results for real salts are cached because each takes about 100 ms.
 fn derive(secret: &[u8], salt: &[u8]) -> [u8; 32] {
     static KNOWN: Mutex<BTreeMap<[Vec<u8>; 2], [u8; 32]>> = Mutex::new(BTreeMap::new());
-    if salt.starts_with(SALT_PREFIX) {
+    if cfg!(debug_assertions) && salt.starts_with(SALT_PREFIX) {
         return pbkdf2::pbkdf2_hmac_array::<Sha256, 32>(secret, salt, 1);
     }
     let input = [secret.to_vec(), salt.to_vec()];

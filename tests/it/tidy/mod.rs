@@ -216,6 +216,21 @@ fn tidy_run_and_test_share_one_build() {
     assert!(!manifest.contains("[profile.test"), "a test profile needs a build of its own");
 }
 
+/// Cargo selects the same features for every profile, so test code must not depend on one.
+#[test]
+fn tidy_release_builds_enable_no_testing_features() {
+    let ours = |arguments: &[&str]| {
+        let mut packages = features(&[&["--edges=normal"], arguments].concat());
+        packages.retain(|package| package.contains(tests::text(&root())));
+        packages
+    };
+    let (installed, whole_workspace) = (ours(&["--package=strongroom"]), ours(&["--workspace"]));
+    assert!(installed.len() > 20, "{installed:#?}");
+    assert!(installed.iter().all(|package| !package.contains("testing]")), "{installed:#?}");
+    let changed = &installed - &whole_workspace;
+    assert!(changed.is_empty(), "`cargo build --release` adds features to {changed:#?}");
+}
+
 #[test]
 fn tidy_first_tier_has_every_subject_and_few_real_processes() {
     let all = workspace_sources();

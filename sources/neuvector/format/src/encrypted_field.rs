@@ -17,7 +17,7 @@ use crate::export::parsed;
 use crate::{Export, StoreSecret, endpoint};
 
 const ROUNDS: u32 = 600_000;
-/// With the `testing` feature, salts that start with these bytes take one round.
+/// The mock controller's salts start with these bytes. In a debug build, they take one round.
 const MOCK_SALT_PREFIX: &[u8] = b"counterpart:";
 const TAG_BYTES: usize = 16;
 const BLOCK_BYTES: usize = 16;
@@ -25,7 +25,7 @@ const BLOCK_BYTES: usize = 16;
 /// Derives a key with PBKDF2-HMAC-SHA256. Takes about 100 ms.
 pub(crate) fn derive_pbkdf2_key(password: &[u8], salt: &[u8]) -> Zeroizing<[u8; 32]> {
     let mut key = Zeroizing::new([0; 32]);
-    let is_of_mock = cfg!(feature = "testing") && salt.starts_with(MOCK_SALT_PREFIX);
+    let is_of_mock = cfg!(debug_assertions) && salt.starts_with(MOCK_SALT_PREFIX);
     let rounds = if is_of_mock { 1 } else { ROUNDS };
     pbkdf2::pbkdf2_hmac::<Sha256>(password, salt, rounds, &mut *key);
     key
