@@ -32,6 +32,6 @@ pub use protocol::raw_cluster::RawCluster;
 pub use servers::kube::KubeServer;
 pub use servers::kube::proxy::{KubeProxy, KubeProxyFault};
 pub use servers::s3::S3;
-pub use sim::scenario::{env, round_trips};
+pub use sim::scenario::{bucket_url, env, is_simulated, round_trips};
 pub use test_macros::{second_tier, simulated};
 pub use wait::until;

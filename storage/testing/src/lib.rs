@@ -7,6 +7,7 @@
 pub mod bucket;
 pub mod bundle_conformance;
 pub mod bundles;
+pub mod directory_bucket;
 pub mod disk;
 pub mod ledger;
 pub mod ledger_conformance;

@@ -12,6 +12,7 @@ use tests::wait::until_true;
 use tests::{Agent, Fleet, text};
 
 use crate::bucket::recovery::{files, move_to_bucket};
+use crate::bucket::rollback::fleet_with_bucket;
 use crate::keys::personal::{User, back_up, enroll, share_flags};
 
 /// A fleet whose bucket is a directory, and in which Alice has a grant for `harbour`.
@@ -26,9 +27,7 @@ struct GrantedFleet {
 impl GrantedFleet {
     async fn start() -> Self {
         let bucket = tempfile::tempdir().expect("a directory");
-        let mut fleet = Fleet::prepare(TestFleetSettings::single());
-        let section = format!("[bucket]\nurl = \"file://{}\"\n[raft]", text(bucket.path()));
-        fleet.node(1).edit_config("[raft]", &section);
+        let mut fleet = fleet_with_bucket(bucket.path());
         fleet.start_and_wait().await;
         move_to_bucket(&fleet).await;
         let (harbour, admin, alice) = tokio::join!(
@@ -69,7 +68,7 @@ impl GrantedFleet {
     }
 }
 
-#[tests::second_tier]
+#[tests::simulated(second_tier)]
 async fn personal_key_reads_the_bucket_until_access_is_revoked() {
     let mut it = GrantedFleet::start().await;
     let bob = User::new(&it.fleet, "bob", Role::Viewer).await;
@@ -103,7 +102,7 @@ async fn personal_key_reads_the_bucket_until_access_is_revoked() {
     assert_eq!(bob.restore(&it.in_bucket("harbour")).await.unwrap(), "third");
 }
 
-#[tests::second_tier]
+#[tests::simulated(second_tier)]
 async fn access_records_follow_rotations_and_resist_forgery() {
     let mut it = GrantedFleet::start().await;
     let (old, new) = (share_flags(&it.fleet.recovery_shares()), it.fleet.scratch("new-shares"));
@@ -158,11 +157,8 @@ async fn access_records_follow_rotations_and_resist_forgery() {
     refused.assert_refused("the log of another recovery key", Code::BadSignature, &[]);
 }
 
-#[tests::second_tier]
+#[tests::simulated(second_tier)]
 async fn deleting_a_cluster_erases_its_keys_in_the_bucket() {
-    if let Err(reason) = tests::skip::faketime() {
-        return tests::skip::skip("deleting_a_cluster_erases_its_keys_in_the_bucket", &reason);
-    }
     let mut it = GrantedFleet::start().await;
     it.harbour.kill();
     let change_id = it.admin.json("cluster delete harbour").await["act"].clone();

@@ -30,7 +30,7 @@ impl BareMachine {
     }
 
     fn for_directory(bucket: &Path) -> Self {
-        Self::new(format!("file://{}", text(bucket)), Vec::new())
+        Self::new(tests::bucket_url(bucket), Vec::new())
     }
 
     /// Runs a command line, with `--from` and `more` appended.
@@ -38,8 +38,16 @@ impl BareMachine {
         let words = line.split(' ').chain(["--from", &self.url]).chain(more.iter().copied());
         let mut command = Cli::without_operator().command(&words.collect::<Vec<_>>());
         command.env_clear().env("HOME", self.home.path()).envs(self.variables.iter().cloned());
-        command.current_dir(self.home.path());
+        if !tests::is_simulated() {
+            command.current_dir(self.home.path());
+        }
         Cli::finish(command).await
+    }
+
+    /// Restores a backup into a new directory.
+    async fn restore(&self, backup: &str, more: &[&str]) -> CliOutput {
+        let to = tempfile::tempdir_in(self.home.path()).expect("a directory");
+        self.run(&format!("restore {backup} --to {}", text(to.path())), more).await
     }
 
     async fn json(&self, line: &str, more: &[&str]) -> Value {
@@ -185,11 +193,11 @@ async fn read_only_access_is_enough_for_every_command() {
     let mut archived = s3.objects("fleet");
     archived.retain(|name| name.contains(manifest));
     s3.rules().archived = archived;
-    let refused = machine.run("restore harbour --to archived", &kek).await;
+    let refused = machine.restore("harbour", &kek).await;
     refused.assert_refused("an archived object", Code::Unavailable, &["InvalidObjectState"]);
 }
 
-#[tests::second_tier]
+#[tests::simulated(second_tier)]
 async fn damage_never_selects_an_older_backup_silently() {
     let mut fleet = Fleet::start_single().await;
     let mut agent = agent_of(&fleet).await;
@@ -212,10 +220,10 @@ async fn damage_never_selects_an_older_backup_silently() {
     let mut bytes = std::fs::read(&data).expect("an object");
     bytes[20_000] ^= 1;
     std::fs::write(&data, bytes).expect("written");
-    let refused = machine.run("restore harbour --to changed", &kek).await;
+    let refused = machine.restore("harbour", &kek).await;
     refused.assert_refused("a changed object", Code::Damaged, &["backup list --from"]);
     std::fs::remove_file(&data).expect("removed");
-    let refused = machine.run("restore harbour --to missing", &kek).await;
+    let refused = machine.restore("harbour", &kek).await;
     refused.assert_refused("a missing object", Code::BundleNotFound, &["harbour@2"]);
     let listed = machine.json("backup list", &[]).await;
     assert_eq!(column(&listed, "absent_bundles"), json!([1, 0, 0]));
@@ -225,7 +233,7 @@ async fn damage_never_selects_an_older_backup_silently() {
         files(&catalog).into_iter().filter(|it| !earlier.contains_key(it)).collect();
     later.iter().for_each(|record| std::fs::write(record, "damaged").expect("written"));
     earlier.iter().for_each(|(record, bytes)| std::fs::write(record, bytes).expect("written"));
-    let refused = machine.run("restore harbour --to unlisted", &kek).await;
+    let refused = machine.restore("harbour", &kek).await;
     refused.assert_refused("a damaged record", Code::Damaged, &["catalog/", "harbour@2"]);
     machine.run("backup list", &[]).await.assert_refused("a list", Code::Partial, &[]);
     machine.assert_restores("harbour@2", &kek, &second).await;
@@ -238,7 +246,7 @@ async fn damage_never_selects_an_older_backup_silently() {
     refused.assert_refused("a lagging catalog", Code::Rollback, &["backup list --from"]);
 }
 
-#[tests::second_tier]
+#[tests::simulated(second_tier)]
 async fn new_shares_decrypt_backups_from_before_the_rotation() {
     let mut fleet = Fleet::start_single().await;
     let agent = agent_of(&fleet).await;
@@ -254,7 +262,7 @@ async fn new_shares_decrypt_backups_from_before_the_rotation() {
     })
     .await;
     machine.assert_restores("harbour@1", &shares, &first).await;
-    let refused = machine.run("restore harbour@1 --to old", &["--recovery-key", text(&key)]).await;
+    let refused = machine.restore("harbour@1", &["--recovery-key", text(&key)]).await;
     refused.assert_refused("the previous key", Code::WrongKey, &[]);
 
     let lost = agent.source.join("lost");
@@ -263,8 +271,8 @@ async fn new_shares_decrypt_backups_from_before_the_rotation() {
     std::fs::remove_file(&lost).expect("removed");
     let verify = format!("backup verify harbour@{}", agent.backup().await);
     until_true("the catalog has it", async || machine.run(&verify, &shares).await.exit == 0).await;
-    let restore = "restore harbour --at before-deletion --include lost --to found";
-    assert_eq!(machine.json(restore, &shares).await["point"], format!("harbour@{before}"));
+    let restored = machine.restore("harbour --at before-deletion --include lost", &shares).await;
+    assert_eq!(restored.success().json()["point"], format!("harbour@{before}"));
 }
 
 #[tests::second_tier]
@@ -313,8 +321,8 @@ async fn unverified_backup_reaches_a_cluster_only_with_its_fingerprint() {
 
 #[tests::second_tier]
 async fn bucket_of_a_release_is_readable() {
-    let releases = released::all("bucket_of_a_release_is_readable").iter();
-    for release in releases.filter(|release| release.level >= LEVEL_0_2_0) {
+    // The stored fleet of release 0.2.0 has no bucket.
+    for release in released::for_mixed_fleets_from("bucket_of_a_release_is_readable", LEVEL_0_2_0) {
         let mut fleet = Fleet::prepare(TestFleetSettings::single());
         fleet.node_mut(1).set_program(&release.program);
         fleet.start_and_wait().await;

@@ -20,7 +20,8 @@ use crate::retention::pruning::{
 
 /// Starts a fleet that keeps its last two backups and uses a directory as its bucket.
 async fn fleet_with_bucket(bucket: &Path) -> Fleet {
-    start_fleet_keeping_last_two(&format!("[bucket]\nurl = \"file://{}\"\n", text(bucket))).await
+    start_fleet_keeping_last_two(&format!("[bucket]\nurl = {:?}\n", tests::bucket_url(bucket)))
+        .await
 }
 
 pub(super) async fn move_to_bucket(fleet: &Fleet) {
@@ -77,7 +78,7 @@ async fn assert_no_key_loss(agent: &Agent) {
     assert!(kinds.all(|kind| kind != "key-lineage-begun"), "{findings}");
 }
 
-#[tests::second_tier]
+#[tests::simulated(second_tier)]
 async fn backups_after_the_snapshot_survive_losing_all_coordinators() {
     let bucket = tempfile::tempdir().expect("a directory");
     let mut fleet = fleet_with_bucket(bucket.path()).await;
@@ -136,7 +137,7 @@ async fn backups_after_the_snapshot_survive_losing_all_coordinators() {
     assert_newest(&fleet, &agent, &Tree::read(&agent.source)).await;
 }
 
-#[tests::second_tier]
+#[tests::simulated(second_tier)]
 async fn snapshot_restore_finds_objects_that_the_catalog_misnames() {
     let bucket = tempfile::tempdir().expect("a directory");
     let mut fleet = fleet_with_bucket(bucket.path()).await;
@@ -158,7 +159,7 @@ async fn snapshot_restore_finds_objects_that_the_catalog_misnames() {
     assert_restores(&fleet, &agent, 1, &first).await;
 }
 
-#[tests::second_tier]
+#[tests::simulated(second_tier)]
 async fn move_finishes_only_after_the_catalog_is_written() {
     let bucket = tempfile::tempdir().expect("a directory");
     let fleet = fleet_with_bucket(bucket.path()).await;
@@ -183,7 +184,7 @@ async fn move_finishes_only_after_the_catalog_is_written() {
     assert!(files(&records).iter().any(|path| text(path).ends_with(".full")));
 }
 
-#[tests::second_tier]
+#[tests::simulated(second_tier)]
 async fn pruned_objects_stay_until_a_newer_snapshot_is_saved() {
     let bucket = tempfile::tempdir().expect("a directory");
     let fleet = fleet_with_bucket(bucket.path()).await;
@@ -218,7 +219,7 @@ async fn pruned_objects_stay_until_a_newer_snapshot_is_saved() {
     .await;
 }
 
-#[tests::second_tier]
+#[tests::simulated(second_tier)]
 async fn replaced_keys_stay_in_the_bucket_for_the_snapshot() {
     let bucket = tempfile::tempdir().expect("a directory");
     let mut fleet = fleet_with_bucket(bucket.path()).await;
@@ -249,7 +250,7 @@ async fn replaced_keys_stay_in_the_bucket_for_the_snapshot() {
     assert_eq!(left, [bucket.path().join("strongroom.json")].into());
 }
 
-#[tests::second_tier]
+#[tests::simulated(second_tier)]
 async fn restore_names_an_intact_backup_when_bundles_are_lost() {
     let bucket = tempfile::tempdir().expect("a directory");
     let mut fleet = fleet_with_bucket(bucket.path()).await;
@@ -305,7 +306,7 @@ async fn restore_names_an_intact_backup_when_bundles_are_lost() {
     assert_no_key_loss(&agent).await;
 }
 
-#[tests::second_tier]
+#[tests::simulated(second_tier)]
 async fn recovery_key_rotation_triggers_a_scheduled_snapshot() {
     let directory = tempfile::tempdir().expect("a directory");
     let to = format!("file://{}", text(directory.path()));

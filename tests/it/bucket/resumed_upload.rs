@@ -7,7 +7,7 @@ use tests::{RawCluster, S3};
 use crate::bucket::store::{in_bucket, objects};
 use crate::raft::membership::assert_served;
 
-#[tests::second_tier(flavor = "multi_thread", worker_threads = 1)]
+#[tests::simulated(second_tier)]
 async fn invariant_b1_each_coordinator_reads_a_resumed_object_once() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::start(directory.path());

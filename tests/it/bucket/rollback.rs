@@ -17,7 +17,7 @@ use super::store::{is_settled, wait_for_bundle_status};
 use crate::retention::pruning::{agent_of, assert_restores, backup_sequences};
 
 pub(super) fn fleet_with_bucket(bucket: &Path) -> Fleet {
-    let url = format!("file://{}", text(bucket));
+    let url = tests::bucket_url(bucket);
     let extra = format!("[bucket]\nurl = {url:?}\n[snapshots]\nschedule = \"never\"\n");
     Fleet::prepare(TestFleetSettings { extra, ..TestFleetSettings::single() })
 }
@@ -81,7 +81,7 @@ async fn assert_backups(fleet: &Fleet, agent: &Agent, expected: &[Tree]) -> Vec<
     numbers
 }
 
-#[tests::second_tier]
+#[tests::simulated(second_tier)]
 async fn rolled_back_fleet_reports_and_recovers_both_histories() {
     let bucket = tempfile::tempdir().expect("a directory");
     let mut fleet = fleet_with_bucket(bucket.path());
@@ -145,7 +145,7 @@ async fn rolled_back_fleet_reports_and_recovers_both_histories() {
     assert_eq!(assert_backups(&fleet, &agent, &trees).await, [1, 5, 6, 7, 8, 9, 1_000_001]);
 }
 
-#[tests::second_tier]
+#[tests::simulated(second_tier)]
 async fn skipped_catalog_is_reported_until_it_is_given_up() {
     let bucket = tempfile::tempdir().expect("a directory");
     let mut fleet = fleet_with_bucket(bucket.path());

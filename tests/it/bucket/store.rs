@@ -1,5 +1,5 @@
-//! Tests of bundle storage on a real S3 server: the store in isolation, and a fleet that migrates
-//! its bundles to the bucket and back while running.
+//! Tests of bundle storage in a bucket: the store in isolation, and a fleet that migrates its
+//! bundles to the bucket and back while running.
 
 use std::io::{Read, Write};
 use std::sync::Arc;
@@ -209,7 +209,7 @@ async fn bucket_migration_survives_backups_and_leader_kills() {
     assert_readable(&fleet, &points).await;
 }
 
-#[tests::second_tier(flavor = "multi_thread", worker_threads = 1)]
+#[tests::simulated(second_tier)]
 async fn invariant_b2_only_abandoned_objects_are_deleted() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::start(directory.path());
@@ -302,7 +302,7 @@ pub(crate) async fn in_bucket(s3: &S3) -> (Fleet, RawCluster) {
 }
 
 /// Simulates an unmounted share, or an endpoint that has none of the objects.
-#[tests::second_tier(flavor = "multi_thread", worker_threads = 1)]
+#[tests::simulated(second_tier)]
 async fn bucket_without_marker_loses_and_accepts_no_bundles() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::start(directory.path());
@@ -340,7 +340,7 @@ async fn bucket_without_marker_loses_and_accepts_no_bundles() {
     harbour.backup(&fleet.address(1), &[TestFileContent::file("a", b"after")]).await;
 }
 
-#[tests::second_tier(flavor = "multi_thread", worker_threads = 1)]
+#[tests::simulated(second_tier)]
 async fn bucket_fleet_detects_voter_with_lost_disk() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::start(directory.path());
@@ -386,7 +386,7 @@ async fn bucket_credentials_that_change_are_used_without_a_restart() {
     assert_readable(&fleet, &[point]).await;
 }
 
-#[tests::second_tier(flavor = "multi_thread", worker_threads = 1)]
+#[tests::simulated(second_tier)]
 async fn bucket_corrupted_object_raises_finding() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::start(directory.path());

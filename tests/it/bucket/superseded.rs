@@ -35,7 +35,7 @@ fn is_revoked_in_record(bucket: &Path, user: &str) -> bool {
     newest.expect("a record").state().principal(&user).is_some_and(|row| row.is_revoked())
 }
 
-#[tests::second_tier]
+#[tests::simulated(second_tier)]
 async fn invariant_b7_claim_stops_backups_until_it_is_deleted() {
     let bucket = tempfile::tempdir().expect("a directory");
     let mut fleet = fleet_in(bucket.path()).await;
@@ -63,7 +63,7 @@ async fn invariant_b7_claim_stops_backups_until_it_is_deleted() {
     assert_eq!(point.sequence, 2);
 }
 
-#[tests::second_tier]
+#[tests::simulated(second_tier)]
 async fn rolled_back_fleet_keeps_the_record_of_a_revocation() {
     const OUTDATED: &str = "fleet-record-outdated";
     let bucket = tempfile::tempdir().expect("a directory");

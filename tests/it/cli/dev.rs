@@ -235,9 +235,9 @@ async fn restart_elsewhere(
 
 #[tests::second_tier]
 async fn dev_reuses_a_moved_directory_of_a_release() {
-    let releases = released::all("dev_reuses_a_moved_directory_of_a_release");
+    let test = "dev_reuses_a_moved_directory_of_a_release";
     // Release 0.2.0 is the last one that keeps its certificates in `pki`.
-    for release in releases.iter().filter(|it| it.level >= released::LEVEL_0_2_0) {
+    for release in released::for_mixed_fleets_from(test, released::LEVEL_0_2_0) {
         move_and_resume(release.program.clone()).await;
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use coordinator_core::FleetRecordName;
 use proto::messages::record_signature::{SignedRecord, sign};
-use proto_types::Code;
+use proto_types::{Code, Level};
 use serde_json::{Value, json};
 use tests::cli::CliOutput;
 use tests::host::released::{self, LEVEL_0_2_0, ReleasedVersion};
@@ -511,9 +511,9 @@ async fn fleet_of_a_release_is_recovered_once_confirmed_off() {
 
 #[tests::second_tier]
 async fn fleet_of_a_release_is_recovered_from_its_bucket() {
-    let releases = released::all("fleet_of_a_release_is_recovered_from_its_bucket");
-    // Earlier releases write no fleet record.
-    for release in releases.iter().filter(|it| it.level > LEVEL_0_2_0) {
+    let test = "fleet_of_a_release_is_recovered_from_its_bucket";
+    // Level 9 is the first with a fleet record, and the only one without an audit log in the bucket.
+    for release in released::for_mixed_fleets_from(test, Level::new(9)) {
         let mut it = BucketFleet::of_release(release).await;
         it.lose_coordinators();
         let _ = it.recover(OFF).await.success();

@@ -228,7 +228,7 @@ async fn next_watched_backup(fleet: &Fleet, after: Option<v1::ReadInfo>) -> v1::
     .await
 }
 
-#[tests::second_tier(flavor = "multi_thread")]
+#[tests::simulated(second_tier)]
 async fn invariant_b2_pruning_deletes_bundles_from_bucket() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::start(directory.path());

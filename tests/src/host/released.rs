@@ -50,17 +50,28 @@ pub fn below(test: &str, level: Level) -> &'static [ReleasedVersion] {
     &all[..all.partition_point(|release| release.level < level)]
 }
 
-/// Returns the releases whose coordinators run in mixed-version fleets: the last one with a lower
-/// feature level than this build and all later ones, or every one if `STRONGROOM_RELEASES=all` is
-/// set. Call it only from `tests/it/compatibility`, because the long proofs set the variable for
-/// those tests.
+/// Returns the releases that run together with this build: the newest, or every one if
+/// `STRONGROOM_RELEASES=all` is set. The test's path must contain `compatibility::` or `release`,
+/// because `tests/prove releases` sets the variable for those tests.
 pub fn for_mixed_fleets(test: &str) -> &'static [ReleasedVersion] {
     let all = all(test);
     match std::env::var("STRONGROOM_RELEASES").unwrap_or_default().as_str() {
-        "" | "newest" => &all[all.iter().rposition(|it| it.level < Level::NEWEST).unwrap_or(0)..],
+        "" | "newest" => &all[all.len().saturating_sub(1)..],
         "all" => all,
         other => panic!("STRONGROOM_RELEASES must be `newest` or `all`, not `{other}`"),
     }
+}
+
+/// Like [`for_mixed_fleets`], for a test that needs at least `level` and is about the differences of
+/// that level. The releases with exactly that level are always included.
+pub fn for_mixed_fleets_from(test: &str, level: Level) -> Vec<&'static ReleasedVersion> {
+    let usual = for_mixed_fleets(test);
+    if usual.is_empty() {
+        return Vec::new();
+    }
+    let is_usual = |release: &ReleasedVersion| usual.iter().any(|it| it.commit == release.commit);
+    let selected = |it: &&ReleasedVersion| it.level == level || (it.level > level && is_usual(it));
+    all(test).iter().filter(selected).collect()
 }
 
 /// Returns the directory with the stored data of each release, and the script that checks it.

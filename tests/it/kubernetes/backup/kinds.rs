@@ -94,6 +94,7 @@ async fn kubernetes_kinds_resolve_from_stored_discovery() {
         with_key(&agent, &["changes", "--cluster", &agent.cluster, "-n", "dock,nosuch"]).await;
     assert_eq!(warnings(&changes).len(), 1, "{changes}");
 
+    // Each feature level must be able to read a backup that stores discovery data.
     for release in released::all(test) {
         let arguments = arguments_by(&agent, &server.kubeconfig("admin"), &["-n", "dock"]);
         let _ = agent.cli.with_program(&release.program).run(&arguments).await.success();

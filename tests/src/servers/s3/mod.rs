@@ -1,7 +1,8 @@
 //! A real S3 server on loopback, with fault injection.
 //!
 //! By default it is `s3s-fs`, which runs on its own thread and stores objects as files, behind a
-//! layer that emulates providers' restrictions. It can also be MinIO.
+//! layer that emulates providers' restrictions. It can also be MinIO. In a simulated test,
+//! coordinators bypass the server and use its directory, so no faults apply.
 
 mod minio;
 mod objects;
@@ -22,6 +23,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{oneshot, watch};
 
 use crate::host::ports::Port;
+use crate::sim::scenario;
 use minio::Minio;
 pub use minio::program as minio_program;
 use objects::S3ObjectAccess;
@@ -61,6 +63,8 @@ pub struct S3 {
     other: Option<Minio>,
     rules: Arc<Mutex<S3EmulationRules>>,
     is_restricted: AtomicBool,
+    /// In a simulated test, the URL of the directory that holds the objects.
+    simulated_url: Option<String>,
 }
 
 /// The backend that serves requests.
@@ -74,7 +78,8 @@ enum S3Backend {
 impl S3 {
     /// Starts a server that stores its objects in `directory`.
     pub fn start(directory: &Path) -> Self {
-        Self::start_backend(directory, std::env::var_os(MINIO_PATH_VARIABLE).map(PathBuf::from))
+        let minio = std::env::var_os(MINIO_PATH_VARIABLE).filter(|_| !scenario::is_simulated());
+        Self::start_backend(directory, minio.map(PathBuf::from))
     }
 
     /// Starts a server that is never MinIO, so that [`S3::rules`] apply.
@@ -113,14 +118,24 @@ impl S3 {
             std::thread::spawn(move || serve(&address, &behind, moods, ended, &ready))
         };
         is_ready.recv().expect("the server listens");
-        let (end, thread) = (Some(end), Some(thread));
-        let is_restricted = AtomicBool::new(false);
-        Self { port, objects, credentials, availability, end, thread, other, rules, is_restricted }
+        Self {
+            port,
+            objects,
+            credentials,
+            availability,
+            end: Some(end),
+            thread: Some(thread),
+            other,
+            rules,
+            is_restricted: AtomicBool::new(false),
+            simulated_url: scenario::current().map(|_| scenario::bucket_url(&root.join(BUCKET))),
+        }
     }
 
     /// Returns the emulated rules and the request log. Panics if the backend is MinIO.
     pub fn rules(&self) -> MutexGuard<'_, S3EmulationRules> {
         assert!(self.other.is_none(), "MinIO has rules of its own");
+        assert!(self.simulated_url.is_none(), "a simulated test sends no requests");
         rules::lock(&self.rules)
     }
 
@@ -154,6 +169,9 @@ impl S3 {
 
     /// Returns the body of a config section, without its header. `key` is `url` or `to`.
     pub fn config(&self, key: &str, prefix: &str) -> String {
+        if let Some(url) = &self.simulated_url {
+            return format!("{key} = \"{url}/{prefix}\"\n");
+        }
         format!(
             "{key} = \"{}\"\nendpoint = \"http://{}\"\nregion = \"{REGION}\"\n\
              allow_http = true\ncredentials = \"{}\"\n",
@@ -194,6 +212,7 @@ impl S3 {
 
     /// Changes the server's availability and closes all open connections.
     pub fn set_availability(&self, availability: S3Availability) {
+        assert!(self.simulated_url.is_none(), "a simulated test sends no requests");
         self.availability.send_replace(availability);
     }
 

@@ -63,10 +63,24 @@ pub(crate) fn current() -> Option<Rc<Scenario>> {
     CURRENT.with_borrow(Clone::clone)
 }
 
+/// Returns whether the current thread's test is simulated.
+pub fn is_simulated() -> bool {
+    current().is_some()
+}
+
 /// Returns the clock, randomness, network and spawner for a test: those of its simulation, or the
 /// system's.
 pub fn env() -> Env {
     current().map_or_else(Env::system, |scenario| scenario.env.clone())
+}
+
+/// Returns the URL of a bucket in an existing directory. In a simulation, it lacks multipart uploads, so
+/// the coordinators cannot save their scheduled snapshots there.
+pub fn bucket_url(directory: &Path) -> String {
+    match current() {
+        Some(_) => storage_testing::directory_bucket::simulate(directory),
+        None => format!("file://{}", directory.display()),
+    }
 }
 
 /// Awaits `work` while the coordinators are far from the CLI and the agents. Returns its output, and
