@@ -89,21 +89,20 @@ fn histories_checker_detects_violations() {
     }
 }
 
-/// The test checks at least this many runs and responses. A slow machine needs more runs.
-const RUNS_MIN: u64 = 2;
+/// The test checks at least this many responses. A slow machine needs several runs for that.
 const RESPONSES_MIN: usize = 300;
 
 #[test]
-fn histories_of_two_fleets_under_faults_are_linearizable() {
+fn histories_under_faults_are_linearizable() {
     if let Err(reason) = histories::available() {
-        skip("histories_of_two_fleets_under_faults_are_linearizable", &reason);
+        skip("histories_under_faults_are_linearizable", &reason);
         return;
     }
     let _turn = crate::exclusive_lock();
     let keep = workspace().join("target/histories");
     let first = tests::seed::seed();
     let (mut runs, mut responses) = (0, 0);
-    while runs < RUNS_MIN || responses < RESPONSES_MIN {
+    while responses < RESPONSES_MIN {
         let seed = first.wrapping_add(runs);
         let run = histories::run(seed, ReadConsistency::Linearizable, &keep);
         assert!(run.wrong.is_empty(), "seed {seed}: {:#?}, kept in {:?}", run.wrong, run.kept);

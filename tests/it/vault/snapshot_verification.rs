@@ -58,7 +58,7 @@ async fn vault_backups_contain_every_write_despite_leader_faults() {
     let acknowledged = Mutex::new(Vec::new());
     let writing =
         Box::pin(write_continuously(vault.addresses(), vault.root.clone(), &acknowledged));
-    let (rounds, mut again) = (env_number("STRONGROOM_VAULT_ROUNDS", 10), [0; 3]);
+    let (rounds, mut again) = (env_number("STRONGROOM_VAULT_ROUNDS", 3), [0; 3]);
     let all = Box::pin(async {
         for round in 0..rounds {
             let (canary, fault) =

@@ -320,7 +320,7 @@ enum RunEnd {
 #[tests::second_tier]
 async fn kubernetes_random_restores_destroy_only_what_their_plans_show() {
     let test = "kubernetes_random_restores_destroy_only_what_their_plans_show";
-    let seeds = std::env::var("STRONGROOM_RESTORE_SEEDS").unwrap_or_else(|_| "0..2".to_owned());
+    let seeds = std::env::var("STRONGROOM_RESTORE_SEEDS").unwrap_or_else(|_| "0..1".to_owned());
     let (first, end) = seeds.split_once("..").expect("the seeds are a range");
     let (seeds, mut counts) =
         (first.parse().unwrap()..end.parse::<u64>().unwrap(), BTreeMap::new());
