@@ -21,18 +21,10 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: ./.github/actions/run-as-root
         with:
-          init-shell: none
-          micromamba-binary-path: ${{ runner.temp }}/bin/micromamba
-      - name: Install the minimum supported Rust version
-        run: |
-          version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
-          rustup toolchain install "$version" --profile minimal --component clippy,rustfmt
-          rustup default "$version"
-      # The script installs packages, and the tests create namespaces and run pods.
-      - name: Run .ci/run as root
-        run: sudo env "PATH=$RUNNER_TEMP/bin:$PATH" "HOME=$HOME" .ci/run
+          cache: ci
+          script: .ci/run
 
   macos:
     runs-on: macos-15
@@ -46,5 +38,8 @@ jobs:
           version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
           rustup toolchain install "$version" --profile minimal
           rustup default "$version"
+      - uses: Swatinem/rust-cache@v2
+        with:
+          save-if: ${{ github.ref == 'refs/heads/main' }}
       - run: cargo build --locked -p strongroom
       - run: tests/smoke target/debug/strongroom

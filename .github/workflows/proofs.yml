@@ -1,0 +1,57 @@
+# Runs each part of tests/prove in a job of its own.
+name: Long proofs
+
+on:
+  schedule:
+    - cron: "17 2 * * 6"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  parts:
+    runs-on: ubuntu-24.04
+    outputs:
+      names: ${{ steps.list.outputs.names }}
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - id: list
+        run: |
+          names=$(sed -n 's/^# Parts (default: all): //p' tests/prove | jq --raw-input --compact-output 'split(" ")')
+          echo "names=$names" >>"$GITHUB_OUTPUT"
+
+  prove:
+    needs: parts
+    strategy:
+      fail-fast: false
+      matrix:
+        part: ${{ fromJSON(needs.parts.outputs.names) }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 350
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+          # The part `releases` builds the released commits.
+          fetch-depth: 0
+      - uses: ./.github/actions/run-as-root
+        with:
+          cache: proofs
+          script: |
+            tests/peers/install
+            [ ${{ matrix.part }} != macos ] || tests/peers/install macos
+            tests/prove ${{ matrix.part }}
+      - if: ${{ !cancelled() }}
+        run: cat target/prove/table.md >>"$GITHUB_STEP_SUMMARY"
+      - if: ${{ failure() }}
+        uses: actions/upload-artifact@v7
+        with:
+          name: ${{ matrix.part }}
+          path: |
+            target/prove
+            target/histories
+            target/bugs/logs
+            fuzz/artifacts
