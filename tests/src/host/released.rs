@@ -51,8 +51,8 @@ pub fn below(test: &str, level: Level) -> &'static [ReleasedVersion] {
 }
 
 /// Returns the releases that run together with this build: the newest, or every one if
-/// `STRONGROOM_RELEASES=all` is set. The test's path must contain `compatibility::` or `release`,
-/// because `tests/prove releases` sets the variable for those tests.
+/// `STRONGROOM_RELEASES=all` is set. The test's path must contain `compatibility::` or
+/// `_of_a_release`, because `tests/prove releases` sets the variable for those tests.
 pub fn for_mixed_fleets(test: &str) -> &'static [ReleasedVersion] {
     let all = all(test);
     match std::env::var("STRONGROOM_RELEASES").unwrap_or_default().as_str() {
