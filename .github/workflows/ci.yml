@@ -23,7 +23,7 @@ jobs:
           persist-credentials: false
       - uses: ./.github/actions/run-as-root
         with:
-          cache: ci
+          cache-dependencies: true
           script: .ci/run
 
   macos:
@@ -40,6 +40,7 @@ jobs:
           rustup default "$version"
       - uses: Swatinem/rust-cache@v2
         with:
+          key: ${{ hashFiles('Cargo.toml') }}
           save-if: ${{ github.ref == 'refs/heads/main' }}
       - run: cargo build --locked -p strongroom
       - run: tests/smoke target/debug/strongroom

@@ -30,7 +30,6 @@ jobs:
       matrix:
         part: ${{ fromJSON(needs.parts.outputs.names) }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 350
     steps:
       - uses: actions/checkout@v6
         with:
@@ -38,13 +37,17 @@ jobs:
           # The part `releases` builds the released commits.
           fetch-depth: 0
       - uses: ./.github/actions/run-as-root
+        # A job is canceled after six hours. Stop earlier, so that the logs are saved.
+        timeout-minutes: 340
         with:
-          cache: proofs
           script: |
             tests/peers/install
             [ ${{ matrix.part }} != macos ] || tests/peers/install macos
+            export CARGO_PROFILE_RELEASE_DEBUG_ASSERTIONS=true CARGO_PROFILE_RELEASE_OVERFLOW_CHECKS=true
             tests/prove ${{ matrix.part }}
-      - if: ${{ !cancelled() }}
+            # The CI workflow lacks the released binaries, so it skips the tests that need them.
+            [ ${{ matrix.part }} != releases ] || STRONGROOM_E2E=programs STRONGROOM_RELEASES=all tests/second-tier
+      - if: ${{ !cancelled() && hashFiles('target/prove/table.md') != '' }}
         run: cat target/prove/table.md >>"$GITHUB_STEP_SUMMARY"
       - if: ${{ failure() }}
         uses: actions/upload-artifact@v7

@@ -1,15 +1,15 @@
 name: Run as root
 description: >
-  Runs a test script with the minimum supported Rust version, and caches the compiled dependencies and the test servers.
+  Runs a test script with the minimum supported Rust version, and caches the test servers.
   The scripts need root, because they install packages, create namespaces and run pods.
 
 inputs:
   script:
     description: The shell commands to run.
     required: true
-  cache:
-    description: The name of the cache of compiled dependencies. Jobs that use the same Cargo profile can share one.
-    required: true
+  cache-dependencies:
+    description: Whether to cache the compiled dependencies. GitHub deletes a cache that is unused for a week.
+    default: "false"
 
 runs:
   using: composite
@@ -24,9 +24,11 @@ runs:
         version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
         rustup toolchain install "$version" --profile minimal --component clippy,rustfmt
         rustup default "$version"
-    - uses: Swatinem/rust-cache@v2
+    - if: inputs.cache-dependencies == 'true'
+      uses: Swatinem/rust-cache@v2
       with:
-        shared-key: ${{ inputs.cache }}
+        # The default key ignores the root manifest, which has the profiles.
+        key: ${{ hashFiles('Cargo.toml') }}
         save-if: ${{ github.ref == 'refs/heads/main' }}
     # The installer keeps a program of any version, so the key must match exactly.
     - uses: actions/cache@v4
@@ -45,4 +47,4 @@ runs:
         # Git refuses to work in another user's repository, and the caches are saved without root.
         git config --global --add safe.directory "$PWD"
         trap 'sudo chown -R "$USER" . ~/.cache ~/.cargo' EXIT
-        sudo env "PATH=$RUNNER_TEMP/bin:$PATH" "HOME=$HOME" bash -ec "$SCRIPT"
+        sudo env "PATH=$RUNNER_TEMP/bin:$PATH" "HOME=$HOME" GITHUB_ACTIONS=true CARGO_INCREMENTAL=0 bash -ec "$SCRIPT"
