@@ -179,9 +179,8 @@ async fn dev_prints_commands_that_work_verbatim() {
     restore_payments_in_ui(&ui).await;
     stop_dev(dev, lines).await;
 
-    // A deleted login must not make the demo replace its fleet.
-    let login = directory.path().join("state/dev/operator/operator.toml");
-    std::fs::remove_file(login).expect("it exists");
+    // Deleted configs must not make the demo replace its fleet.
+    delete_two_configs(&directory.path().join("state/dev"));
     restart_elsewhere(
         directory.path(),
         &[],
@@ -210,6 +209,12 @@ async fn dev_tour_runs_once_and_adds_no_problem() {
     stop_dev(dev, lines).await;
 
     restart_elsewhere(directory.path(), &["--tour"], 6, "agent", ", complete").await;
+}
+
+fn delete_two_configs(state: &Path) {
+    for config in ["coordinator-1/coordinator.toml", "operator/operator.toml"] {
+        std::fs::remove_file(state.join(config)).expect("it exists");
+    }
 }
 
 /// Moves a stopped demo and starts it again. The agent in the directory `agent` must still find its
@@ -242,11 +247,6 @@ async fn dev_reuses_a_moved_directory_of_a_release() {
     }
 }
 
-#[tests::second_tier]
-async fn dev_reuses_its_own_moved_directory() {
-    move_and_resume(binary::strongroom()).await;
-}
-
 /// Runs `creator`, moves its directory, deletes two configs, and resumes with this version.
 async fn move_and_resume(creator: std::path::PathBuf) {
     let directory = tempfile::tempdir().expect("a directory can be made");
@@ -263,9 +263,7 @@ async fn move_and_resume(creator: std::path::PathBuf) {
         if out == "first" {
             let [old, new] = ["first-state", "second-state"].map(|it| directory.path().join(it));
             std::fs::rename(old, &new).expect("the directory can be moved");
-            for config in ["coordinator-1/coordinator.toml", "operator/operator.toml"] {
-                std::fs::remove_file(new.join(config)).expect("it exists");
-            }
+            delete_two_configs(&new);
         }
     }
 }

@@ -75,6 +75,8 @@ k9s_shows() {
 
 /// Runs its arguments in a pseudo-terminal with the shell `$0`, and prints the context in use there.
 const IN_TERMINAL: &str = r#"
+# Without these directories, fish parses every manual page in the background.
+mkdir -p "$HOME/.local/share/fish/generated_completions" "$HOME/.cache/fish/generated_completions"
 printf '%s\n' "$FIRST" 'kubectl config current-context | sed s/^/context=/' exit exit |
     TERM=dumb script -qec "SHELL=$0 $(printf '%q ' "$@")" /dev/null
 "#;
