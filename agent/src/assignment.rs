@@ -143,7 +143,7 @@ impl Assignment {
         let json = serde_json::to_vec(&self.state.borrow().saved).unwrap_or_default();
         let file = locked.clone();
         let written =
-            self.env.blocking("save the policy", move || point::files::replace(&file, &json));
+            self.env.blocking("save the policy", move || backup::files::replace(&file, &json));
         if let Ok(Err(error)) = written.await {
             tracing::warn!(%error, "cannot save the schedules from policies");
         }

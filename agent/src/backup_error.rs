@@ -1,11 +1,11 @@
 //! The error type of backups and of the agent tasks that depend on them.
 
+use backup::encrypt::EncryptError;
+use backup::files::HomeError;
+use backup::keys::pin_store::HeadsError;
+use backup::source::{GuardError, SourceError};
+use backup::store::StoreError;
 use bundle::{ManifestError, OpenError, SealError};
-use point::encrypt::EncryptError;
-use point::files::HomeError;
-use point::keys::pin_store::HeadsError;
-use point::point_store::StoreError;
-use point::source::{GuardError, SourceError};
 use proto::ApiError;
 use proto::env::BlockingPanicked;
 use proto_types::{Code, KeyFingerprint, Sequence};

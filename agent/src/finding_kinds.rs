@@ -29,7 +29,7 @@ proto_types::finding_kinds! {
     /// One coordinator acknowledged a backup, but another did not have it. One of the two is faulty or
     /// compromised. The agent treats the backup as stored only if a third coordinator confirms
     /// it. Otherwise, the agent sends the backup again.
-    POINT_DISPUTED = "point-disputed", Critical, ByPerson,
+    BACKUP_DISPUTED = "point-disputed", Critical, ByPerson,
         "edit operator.toml to keep only one address, and run `strongroom backup list`. Repeat \
          for each coordinator and compare the results. If one is compromised, see \
          docs/operations/authority.md. Then run `strongroom finding clear`";
@@ -42,7 +42,7 @@ proto_types::finding_kinds! {
          restore the coordinators, they may be compromised; see docs/operations/authority.md";
     /// A cluster's latest complete backup is older than the agent's `stale_after_hours` (two days by
     /// default). Newer backups may exist, but each is incomplete or covers only some sources.
-    POINTS_TOO_OLD = "points-too-old", Warning, ByItself,
+    BACKUPS_TOO_OLD = "points-too-old", Warning, ByItself,
         "check `strongroom backup list --cluster NAME` and the agent's log for failed or \
          incomplete backups. To back up a cluster even when nothing changes, set a schedule under \
          [backups] in agent.toml";

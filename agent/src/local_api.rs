@@ -8,10 +8,10 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use backup::progress::{NoProgress, Phase, Progress, ProgressEvent};
+use backup::retry_log::RetryLog;
+use backup::source::{AgentBackupAccess, GuardError, GuardHost};
 use futures::{Stream, stream};
-use point::progress::{NoProgress, Phase, Progress, ProgressEvent};
-use point::retry_log::RetryLog;
-use point::source::{AgentBackupAccess, GuardError, GuardHost};
 use proto::env::{BoxFuture, Env};
 use proto::fleet_client::FleetClient;
 use proto::v1::local_agent_server::LocalAgent;
@@ -263,8 +263,8 @@ impl LocalAgentService {
         }
         let result = self.back_up(&mut engine, request, progress).await;
         engine.discard_prefetched();
-        let is_complete = |proof: &v1::SourceProof| proof.state() == v1::ProofState::Proved;
-        if result.as_ref().is_ok_and(|point| point.proofs.iter().all(is_complete)) {
+        let is_complete = |status: &v1::SourceProof| status.state() == v1::ProofState::Proved;
+        if result.as_ref().is_ok_and(|backup| backup.proofs.iter().all(is_complete)) {
             self.assignment().record_backup(started).await;
         }
         (result, engine.status())
@@ -348,8 +348,8 @@ impl LocalAgentService {
     }
 
     /// Places a hold on one of the cluster's backups. Works while a backup is running.
-    pub(crate) async fn hold(&self, point: Sequence, until: LogTime) -> Result<(), ApiError> {
-        point::point_store::hold(&self.client, &self.cluster, point, until).await
+    pub(crate) async fn hold(&self, backup: Sequence, until: LogTime) -> Result<(), ApiError> {
+        backup::store::hold(&self.client, &self.cluster, backup, until).await
     }
 
     /// Shuts the engine down gracefully, after any running backup has ended.
@@ -471,7 +471,7 @@ impl GuardHost for LocalAgentService {
         })
     }
 
-    fn persist_state(&self) -> BoxFuture<'_, Result<(), point::files::HomeError>> {
+    fn persist_state(&self) -> BoxFuture<'_, Result<(), backup::files::HomeError>> {
         Box::pin(self.mirror.save())
     }
 
@@ -492,10 +492,10 @@ impl GuardHost for LocalAgentService {
     fn record_restore(
         &self,
         controller: &str,
-        point: Sequence,
+        backup: Sequence,
         result: Result<(usize, usize, Sequence), Code>,
     ) {
-        crate::health::telemetry::controller_restored(controller, point, result);
+        crate::health::telemetry::controller_restored(controller, backup, result);
     }
 }
 
@@ -541,12 +541,12 @@ impl LocalAgent for LocalAgentService {
             // the result.
             drop((turn, asked));
             let message = match &result {
-                Ok(point) => Ok(v1::BackupProgress {
+                Ok(backup) => Ok(v1::BackupProgress {
                     phase: Phase::Done.as_str().to_owned(),
-                    items: point.items,
-                    bytes_done: point.added_bytes,
-                    bytes_total: point.added_bytes,
-                    point: Some(point.clone()),
+                    items: backup.items,
+                    bytes_done: backup.added_bytes,
+                    bytes_total: backup.added_bytes,
+                    point: Some(backup.clone()),
                     incomplete,
                     unconfirmed: is_unconfirmed,
                     ..v1::BackupProgress::default()
@@ -724,7 +724,7 @@ impl Progress for ProgressForwarder {
 #[error(
     "cannot listen on the local socket {}: {source}; to use another path, set `socket = \
      \"/run/...\"` in agent.toml",
-    point::text::escape::path(path)
+    backup::text::escape::path(path)
 )]
 pub struct SocketError {
     pub path: PathBuf,

@@ -10,10 +10,10 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock};
 
-use bundle::{Kek, RecoveryPublic, SigningKey};
-use point::files::{
+use backup::files::{
     git_ignore, io, load_key, make_directory, move_durably, replace, sync_directory, write_new,
 };
+use bundle::{Kek, RecoveryPublic, SigningKey};
 use proto_types::env::Random;
 use proto_types::{BundleId, Code, KeyFingerprint, SessionId, Sha256, SigningPublicKey};
 use rustix::fs::{FlockOperation, flock};
@@ -26,7 +26,7 @@ use crate::keys::identity_secret::StateMirror;
 use crate::keys::notices::KeyNotice;
 use crate::recent_bundles::RecentBundles;
 
-pub use point::files::HomeError;
+pub use backup::files::HomeError;
 
 const SIGNING_FILE: &str = "signing.key";
 /// Replacement for a lost signing key. It is moved into place once the coordinators have registered

@@ -2,8 +2,8 @@
 
 use std::os::unix::fs::MetadataExt;
 
+use backup::files::load_kek;
 use bundle::RecoverySecret;
-use point::files::load_kek;
 use proto_types::env::SystemRandom;
 
 use super::*;

@@ -93,7 +93,7 @@ impl StrongroomBinary {
 pub(crate) struct BenchFleet {
     program: StrongroomBinary,
     directory: PathBuf,
-    operator_files: TlsFiles,
+    user_files: TlsFiles,
     pki: Pki,
     ports: [Port; NODES],
     metrics_ports: [Port; NODES],
@@ -116,16 +116,16 @@ impl BenchFleet {
         delay: Option<&RoundTripDelay>,
         settings: &str,
     ) -> Result<Self> {
-        let operator = directory.join("operator");
-        std::fs::create_dir_all(&operator)
-            .with_context(|| format!("cannot create {}", operator.display()))?;
-        process::run(program.command().args(["key", "init", "--out"]).arg(&operator))?;
+        let user_dir = directory.join("operator");
+        std::fs::create_dir_all(&user_dir)
+            .with_context(|| format!("cannot create {}", user_dir.display()))?;
+        process::run(program.command().args(["key", "init", "--out"]).arg(&user_dir))?;
         let pki = Pki::create(&directory.join("pki"), FLEET_ID);
-        let admin = Principal::Operator { name: "benches".to_owned(), role: Role::Admin };
+        let admin = Principal::User { name: "benches".to_owned(), role: Role::Admin };
         let mut fleet = Self {
             program: program.clone(),
             directory: directory.to_owned(),
-            operator_files: pki.issue("operator", admin),
+            user_files: pki.issue("operator", admin),
             pki,
             ports: std::array::from_fn(|_| Port::reserve()),
             metrics_ports: std::array::from_fn(|_| Port::reserve()),
@@ -138,7 +138,7 @@ impl BenchFleet {
             }
         }
         fleet.write_coordinator_configs(settings)?;
-        write_operator_config(&operator, &fleet.client_addresses(), &fleet.operator_files)?;
+        write_user_config(&user_dir, &fleet.client_addresses(), &fleet.user_files)?;
         for at in 0..NODES {
             fleet.start_node(at)?;
         }
@@ -265,16 +265,16 @@ impl BenchFleet {
     /// except `without`. Each command has its own user directory that lists only the surviving
     /// coordinators, like the etcd client.
     pub(crate) fn write(&self, without: usize, name: &str, signing_key: &Path) -> Result<Command> {
-        let operator = self.directory.join(format!("operator-{name}"));
-        std::fs::create_dir(&operator)
-            .with_context(|| format!("cannot create {}", operator.display()))?;
+        let user_dir = self.directory.join(format!("operator-{name}"));
+        std::fs::create_dir(&user_dir)
+            .with_context(|| format!("cannot create {}", user_dir.display()))?;
         let mut survivors = self.addresses();
         survivors.remove(without);
-        write_operator_config(&operator, &survivors, &self.operator_files)?;
+        write_user_config(&user_dir, &survivors, &self.user_files)?;
         let mut command = self.program.command();
         command
             .arg("--operator-dir")
-            .arg(operator)
+            .arg(user_dir)
             .args(["cluster", "register", name, "--signing-key"])
             .arg(signing_key);
         Ok(command)
@@ -295,7 +295,7 @@ impl BenchFleet {
     /// Registers a cluster and starts its agent. `sources` is TOML for the agent's configuration.
     pub(crate) fn enroll_with(&self, name: &str, sources: &str) -> Result<AgentProcess> {
         let directory = self.make_keys(name)?;
-        let mut register = self.operator();
+        let mut register = self.user();
         register
             .args(["--output", "json", "cluster", "register", name, "--signing-key"])
             .arg(directory.join("signing.key"));
@@ -343,7 +343,7 @@ impl BenchFleet {
 
     /// Returns an in-process client with admin permissions that tries `coordinators` in order.
     pub(crate) fn client(&self, coordinators: Vec<String>) -> Result<Arc<FleetClient>> {
-        let tls = self.operator_files.load()?;
+        let tls = self.user_files.load()?;
         Ok(FleetClient::new(Env::system(), coordinators, &tls, RetryPolicy::default())?)
     }
 
@@ -386,11 +386,11 @@ impl BenchFleet {
 
     /// Runs a backup, which finishes when a quorum of coordinators has fsynced it.
     pub(crate) fn backup(&self, agent: &AgentProcess) -> Result<CommandResult> {
-        process::run(self.operator().args(["backup", "now", "--socket"]).arg(&agent.socket))
+        process::run(self.user().args(["backup", "now", "--socket"]).arg(&agent.socket))
     }
 
     /// Waits until a cluster has a backup.
-    pub(crate) fn wait_for_point(&self, agent: &AgentProcess) -> Result<()> {
+    pub(crate) fn wait_for_backup(&self, agent: &AgentProcess) -> Result<()> {
         process::until("the first backup", HEALTHY_DEADLINE, || {
             Ok(self.status_of(&agent.name)?.pointer("/newest/point").map(drop))
         })
@@ -408,11 +408,11 @@ impl BenchFleet {
     /// Restores a cluster's newest backup into `target`.
     pub(crate) fn restore(&self, agent: &AgentProcess, target: &Path) -> Result<CommandResult> {
         let status = self.status_of(&agent.name)?;
-        let point = status.pointer("/newest/point").and_then(Value::as_str);
-        let point = point.with_context(|| format!("the cluster has no backup: {status}"))?;
-        let mut command = self.operator();
+        let backup = status.pointer("/newest/point").and_then(Value::as_str);
+        let backup = backup.with_context(|| format!("the cluster has no backup: {status}"))?;
+        let mut command = self.user();
         command
-            .args(["restore", "--cluster", &agent.name, "--point", point, "--kek"])
+            .args(["restore", "--cluster", &agent.name, "--point", backup, "--kek"])
             .arg(agent.directory.join("kek.key"))
             .arg("--to")
             .arg(target);
@@ -425,7 +425,7 @@ impl BenchFleet {
         agent: &AgentProcess,
         kubeconfig: &Path,
     ) -> Result<CommandResult> {
-        let mut command = self.operator();
+        let mut command = self.user();
         command
             .args(["restore", "--cluster", &agent.name, "--to-kubernetes", "--kek"])
             .arg(agent.directory.join("kek.key"))
@@ -466,20 +466,20 @@ impl BenchFleet {
     }
 
     /// Returns a CLI command that runs as the admin user.
-    pub(crate) fn operator(&self) -> Command {
+    pub(crate) fn user(&self) -> Command {
         let mut command = self.program.command();
         command.arg("--operator-dir").arg(self.directory.join("operator"));
         command
     }
 
-    /// Like [`Self::operator`], but with a user directory that contains only the configuration.
-    pub(crate) fn operator_without_cache(&self) -> Result<Command> {
+    /// Like [`Self::user`], but with a user directory that contains only the configuration.
+    pub(crate) fn user_without_cache(&self) -> Result<Command> {
         let directory = self.directory.join("operator-without-cache");
         if directory.exists() {
             std::fs::remove_dir_all(&directory)?;
         }
         std::fs::create_dir(&directory)?;
-        write_operator_config(&directory, &self.client_addresses(), &self.operator_files)?;
+        write_user_config(&directory, &self.client_addresses(), &self.user_files)?;
         let mut command = self.program.command();
         command.arg("--operator-dir").arg(directory);
         Ok(command)
@@ -489,8 +489,8 @@ impl BenchFleet {
     pub(crate) fn add_viewer(&self, user: &str) -> Result<String> {
         let directory = self.directory.join(user);
         std::fs::create_dir_all(&directory)?;
-        let viewer = Principal::Operator { name: user.to_owned(), role: Role::Viewer };
-        write_operator_config(&directory, &self.addresses(), &self.pki.issue(user, viewer))?;
+        let viewer = Principal::User { name: user.to_owned(), role: Role::Viewer };
+        write_user_config(&directory, &self.addresses(), &self.pki.issue(user, viewer))?;
         let mut command = self.program.command();
         command.arg("--operator-dir").arg(directory);
         let key = json(&process::run(command.args(["-o", "json", "access", "fingerprint"]))?)?;
@@ -503,7 +503,7 @@ impl BenchFleet {
     }
 
     fn status(&self) -> Result<Value> {
-        json(&process::run(self.operator().args(["--output", "json", "status"]))?)
+        json(&process::run(self.user().args(["--output", "json", "status"]))?)
     }
 
     fn status_of(&self, cluster: &str) -> Result<Value> {
@@ -565,7 +565,7 @@ fn tls_table(TlsFiles { ca, certificate, key }: &TlsFiles) -> String {
     format!("[tls]\nca = {ca:?}\ncertificate = {certificate:?}\nkey = {key:?}\n")
 }
 
-fn write_operator_config(directory: &Path, coordinators: &[String], tls: &TlsFiles) -> Result<()> {
+fn write_user_config(directory: &Path, coordinators: &[String], tls: &TlsFiles) -> Result<()> {
     let config = format!("coordinators = {coordinators:?}\n{}", tls_table(tls));
     write(&directory.join("operator.toml"), &config)
 }

@@ -33,7 +33,7 @@ pub(crate) fn measure(
         for run in 0..RUNS {
             // Each sample is the first request to a new process, which has nothing cached.
             let (log, mut ui) =
-                (directory.join(format!("ui-{size}-{name}-{run}.log")), fleet.operator());
+                (directory.join(format!("ui-{size}-{name}-{run}.log")), fleet.user());
             let server = ServerProcess::start(
                 "ui",
                 ui.args(["ui", "--no-browser", "--listen=127.0.0.1:0"]).args(&key),
@@ -55,9 +55,9 @@ pub(crate) fn measure(
                 command.strip_suffix(" KEY").map_or((*command, &[][..]), |words| (words, &key));
             samples.peer.push(match words {
                 "" => LIMIT_SECONDS,
-                _ => process::run(fleet.operator().args(words.split(' ')).args(key))?
-                    .wall
-                    .as_secs_f64(),
+                _ => {
+                    process::run(fleet.user().args(words.split(' ')).args(key))?.wall.as_secs_f64()
+                }
             });
         }
         let figure = Figure {

@@ -14,8 +14,8 @@ use crate::fuzz::{self, FixedRandom, keyring};
 use crate::key_bundle::keyring_wire;
 use crate::manifest::wire::ManifestWriter;
 use crate::{
-    BlobLocation, FileTime, Item, ItemKey, ItemKind, Manifest, ManifestForm, ManifestTotals, Piece,
-    Proof, ProofState, RecoveryShare, read_key,
+    BlobLocation, Completeness, FileTime, Item, ItemKey, ItemKind, Manifest, ManifestForm,
+    ManifestTotals, Piece, RecoveryShare, SourceStatus, read_key,
 };
 
 #[derive(Debug, Clone)]
@@ -118,7 +118,10 @@ fn manifest() -> Vec<u8> {
         form: ManifestForm::Full,
         totals: ManifestTotals::of(&items),
         items,
-        proofs: vec![Proof { source: "directory".to_owned(), state: ProofState::Proved }],
+        source_statuses: vec![SourceStatus {
+            source: "directory".to_owned(),
+            state: Completeness::Complete,
+        }],
         metadata: Default::default(),
     };
     let mut bytes = Vec::new();

@@ -74,8 +74,8 @@ pub use keys::{ContentKey, Kek, RecoverySecret, SigningKey};
 pub use manifest::file::{OpenedManifest, encrypt_list, encrypt_manifest, open_manifest};
 pub use manifest::merge::{ManifestDiff, ManifestItemChange, delta, diff, merge};
 pub use manifest::{
-    BlobLocation, FileTime, Item, ItemKey, ItemKind, MAX_SOURCE_BYTES, Manifest, ManifestForm,
-    ManifestTotals, Piece, Proof, ProofState, SourceMetadata, Xattr,
+    BlobLocation, Completeness, FileTime, Item, ItemKey, ItemKind, MAX_SOURCE_BYTES, Manifest,
+    ManifestForm, ManifestTotals, Piece, SourceMetadata, SourceStatus, Xattr,
 };
 pub use personal_key::{EncryptedPersonalKey, PersonalKey, PersonalKeyFile};
 pub use read_key::{KeyPackage, ReadKey, ReadKeyId};

@@ -28,7 +28,7 @@ pub struct Context {
     /// The user's home directory.
     pub home: Option<PathBuf>,
     /// Whether later commands find the operator directory without `--user-dir`.
-    pub has_default_operator_dir: bool,
+    pub has_default_user_dir: bool,
     /// Builds the definition of all commands and flags, for the commands that inspect it.
     pub root_command: fn() -> clap::Command,
 }
@@ -36,7 +36,7 @@ pub struct Context {
 impl Context {
     /// Returns the flags with which a recommended command uses the same fleet as this one.
     pub(crate) fn fleet_args(&self) -> Vec<String> {
-        let directory = self.session.operator_dir().ok().filter(|_| !self.has_default_operator_dir);
+        let directory = self.session.user_dir().ok().filter(|_| !self.has_default_user_dir);
         directory
             .iter()
             .flat_map(|it| ["--user-dir".to_owned(), it.display().to_string()])
@@ -52,11 +52,10 @@ impl Context {
         root_command: fn() -> clap::Command,
     ) -> Self {
         let variable = std::env::var_os(crate::global_args::user_dir_variable()).map(PathBuf::from);
-        let has_default_operator_dir =
-            global.operator_dir.is_none() || global.operator_dir == variable;
+        let has_default_user_dir = global.user_dir.is_none() || global.user_dir == variable;
         let state_home = home.as_ref().map(|home| home.join(".local/state"));
-        let operator_dir = global
-            .operator_dir
+        let user_dir = global
+            .user_dir
             .clone()
             .or_else(|| home.as_ref().map(|home| home.join(".config").join("strongroom")));
         let now = datetime::local_now(std::env::var("TZ").ok().as_deref());
@@ -64,11 +63,11 @@ impl Context {
         let injected = injected.and_then(|millis| Timestamp::from_millisecond(millis).ok());
         let now = injected.unwrap_or(now.timestamp()).to_zoned(now.time_zone().clone());
         Self {
-            session: Session::new(operator_dir, env.clone(), Arc::new(screen.clone()))
+            session: Session::new(user_dir, env.clone(), Arc::new(screen.clone()))
                 .with_time_zone(now.time_zone().clone()),
             bucket_at: None,
             home,
-            has_default_operator_dir,
+            has_default_user_dir,
             screen,
             env,
             now,

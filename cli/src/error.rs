@@ -1,7 +1,7 @@
 //! Converts errors to text and exit codes.
 
+use backup::text::escape::{plain, plain_json, plain_lines};
 use client::Error;
-use point::text::escape::{plain, plain_json, plain_lines};
 use serde_json::json;
 
 use crate::global_args::Format;
@@ -64,9 +64,9 @@ impl ErrorExt for Error {
 mod tests {
     use std::io;
 
-    use point::opened::PointError;
-    use point::point_store::StoreError;
-    use point::restore::{RestoreError, SafetyCopy};
+    use backup::opened::BackupReadError;
+    use backup::restore::{RestoreError, SafetyCopy};
+    use backup::store::StoreError;
     use proto::ApiError;
     use proto_types::Code;
     use source_directory::restore::DirectoryError;
@@ -133,8 +133,8 @@ mod tests {
                 .into(),
                 shown,
             ),
-            (point::export::ExportError::Exists { path: path() }.into(), shown),
-            (point::files::HomeError::KeyMissing { path: path() }.into(), shown),
+            (backup::export::ExportError::Exists { path: path() }.into(), shown),
+            (backup::files::HomeError::KeyMissing { path: path() }.into(), shown),
             (Error::io("read", &path(), &gone()), shown),
             // An arbitrary message that was not escaped beforehand.
             (Error::usage("a\u{1b}[2Jb\u{9b}1m\nerror[NONE]: c"), shown),
@@ -155,17 +155,17 @@ mod tests {
     #[test]
     fn only_coordinator_damage_suggests_a_scrub() {
         let path = || std::path::PathBuf::from("x");
-        let foreign = || point::export::ExportError::NotAnExport { path: path(), what: "empty" };
+        let foreign = || backup::export::ExportError::NotAnExport { path: path(), what: "empty" };
         let pins = serde_json::from_str::<u8>("").unwrap_err();
-        let pins = point::keys::pin_store::HeadsError::Damaged { path: path(), source: pins };
-        let contradiction = || PointError::Contradiction { what: "sequence" };
+        let pins = backup::keys::pin_store::HeadsError::Damaged { path: path(), source: pins };
+        let contradiction = || BackupReadError::Contradiction { what: "sequence" };
         for (error, is_theirs) in [
             (Error::from(ApiError::new(Code::Damaged, "no good copy")), true),
             (contradiction().into(), true),
-            (RestoreError::Point(contradiction()).into(), true),
-            (PointError::from(StoreError::Export(foreign())).into(), false),
+            (RestoreError::Backup(contradiction()).into(), true),
+            (BackupReadError::from(StoreError::Export(foreign())).into(), false),
             (foreign().into(), false),
-            (PointError::Heads(pins).into(), false),
+            (BackupReadError::Heads(pins).into(), false),
             (Error::new(Code::Damaged, "x is no key file"), false),
         ] {
             let text = error.render(Format::Table).unwrap();

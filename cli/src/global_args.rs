@@ -36,7 +36,7 @@ pub(crate) fn user_dir_conflict() -> Option<String> {
 pub struct GlobalArgs {
     /// Directory with your credentials and settings
     /// [default: ~/.config/strongroom]
-    #[arg(
+    #[arg(id = "operator_dir", 
         long = "user-dir",
         alias = "operator-dir",
         global = true,
@@ -44,7 +44,7 @@ pub struct GlobalArgs {
         env = user_dir_variable(),
         value_name = "DIR"
     )]
-    pub operator_dir: Option<PathBuf>,
+    pub user_dir: Option<PathBuf>,
     /// Output format: table, wide, json or yaml
     #[arg(
         short,

@@ -73,7 +73,7 @@ async fn dispatch(cli: Cli, context: &Context) -> Result<()> {
         Command::Key(verb) => commands::key::run(verb, context).await,
         Command::Cluster(verb) => commands::cluster::run(verb, context).await,
         Command::Login(arguments) => commands::users::login::run(arguments, context).await,
-        Command::Operator(verb) => commands::users::operator::run(verb, context).await,
+        Command::User(verb) => commands::users::user::run(verb, context).await,
         Command::Access(command) => commands::users::access::run(command, context).await,
         Command::Pending(verb) => commands::fleet_tasks::pending::run(verb, context).await,
         Command::Policy(verb) => commands::policy::run(verb, context).await,

@@ -1,6 +1,6 @@
 // Restores one file from a cluster's newest backup to a directory.
 
-use client::backup::{BackupLocation, PointKey};
+use client::backup::{BackupKey, BackupLocation};
 use client::restore::RestoreRequest;
 use client::{Client, Result};
 
@@ -10,7 +10,7 @@ async fn main() -> Result<()> {
     let client = Client::connect("operator")?;
 
     // Backups are decrypted here. The coordinators never see the key.
-    let key = PointKey::from_cluster_key_file("harbour.key")?;
+    let key = BackupKey::from_cluster_key_file("harbour.key")?;
     let request = RestoreRequest {
         include: vec!["policies/admin.hcl".into()],
         ..RestoreRequest::to_directory("restored")

@@ -1,6 +1,6 @@
 // Lists a cluster's backups, then decrypts and verifies the newest.
 
-use client::backup::{BackupLocation, ListOptions, PointKey, verify};
+use client::backup::{BackupKey, BackupLocation, ListOptions, verify};
 use client::{Client, Result};
 
 #[tokio::main]
@@ -13,7 +13,7 @@ async fn main() -> Result<()> {
         println!("{}  {}  {}", backup.point, backup.committed, backup.status());
     }
 
-    let keys = [PointKey::from_cluster_key_file("harbour.key")?];
+    let keys = [BackupKey::from_cluster_key_file("harbour.key")?];
     let verified = verify(client.session(), &BackupLocation::newest("harbour"), &keys).await?;
     println!("{} is intact", verified.point);
 

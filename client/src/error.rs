@@ -4,11 +4,11 @@
 use std::path::Path;
 use std::{fmt, io};
 
-use point::export::ExportError;
-use point::opened::PointError;
-use point::point_store::StoreError;
-use point::restore::{RestoreError, RestoreWrites};
-use point::text::escape;
+use backup::export::ExportError;
+use backup::opened::BackupReadError;
+use backup::restore::{RestoreError, RestoreWrites};
+use backup::store::StoreError;
+use backup::text::escape;
 use proto::{ApiError, cli_flags, detail, input_file};
 use proto_types::Code;
 use source_neuvector::FileError;
@@ -203,7 +203,7 @@ impl Error {
     pub(crate) fn with_key_suggestion(self) -> Self {
         let Some((_, details)) = self.message().split_once("unknown field ") else { return self };
         let mut quoted = details.split('`').skip(1).step_by(2);
-        let meant = quoted.next().and_then(|key| point::closest_match(key, quoted));
+        let meant = quoted.next().and_then(|key| backup::closest_match(key, quoted));
         match meant.map(|meant| format!("did you mean `{meant}`?")) {
             Some(remedy) => self.with_remedy(remedy),
             None => self,
@@ -277,14 +277,15 @@ impl From<ApiError> for Error {
     }
 }
 
-impl From<PointError> for Error {
-    fn from(error: PointError) -> Self {
-        let cause = if let PointError::Store(error) = &error { error.api_error() } else { None };
+impl From<BackupReadError> for Error {
+    fn from(error: BackupReadError) -> Self {
+        let cause =
+            if let BackupReadError::Store(error) = &error { error.api_error() } else { None };
         let converted = Self::from_chain(error.code(), &error, cause);
         match error {
             // These errors concern local files.
-            PointError::Heads(_) => converted,
-            PointError::Store(error) if matches!(*error, StoreError::Export(_)) => converted,
+            BackupReadError::Heads(_) => converted,
+            BackupReadError::Store(error) if matches!(*error, StoreError::Export(_)) => converted,
             _ => converted.found_in_fleet(),
         }
     }
@@ -299,7 +300,7 @@ impl From<ExportError> for Error {
 
 impl From<StoreError> for Error {
     fn from(error: StoreError) -> Self {
-        PointError::from(error).into()
+        BackupReadError::from(error).into()
     }
 }
 
@@ -317,7 +318,7 @@ macro_rules! from_errors {
 
 #[cfg(feature = "server")]
 from_errors!(agent::config::ConfigError);
-from_errors!(point::keys::pin_store::HeadsError, point::files::HomeError,);
+from_errors!(backup::keys::pin_store::HeadsError, backup::files::HomeError,);
 
 #[cfg(feature = "server")]
 impl From<agent::AgentError> for Error {
@@ -481,7 +482,7 @@ mod tests {
         let unavailable = || ApiError::new(Code::Unavailable, "check the [bucket] section");
         assert_eq!(over_grpc(unavailable()).cli_remedy(), Some(Code::Unavailable.remedy()));
         let detailed = unavailable().with_metadata(detail::CONFIG_SECTION, "snapshots");
-        let in_restore = RestoreError::Point(StoreError::Api(detailed.clone()).into());
+        let in_restore = RestoreError::Backup(StoreError::Api(detailed.clone()).into());
         for error in [over_grpc(detailed), in_restore.into()] {
             assert!(error.remedy().unwrap().contains("in the [snapshots] section"), "{error}");
         }

@@ -1,5 +1,5 @@
-//! The module paths of the released SDK, which `tests/released_sdk.rs` checks. Do not use them in
-//! new code.
+//! The module paths and method names of the released SDK, which `tests/released_sdk.rs` checks. Do
+//! not use them in new code.
 
 pub use crate::access::tokens::{
     bulk as bulk_enrollment, clusters as cluster_tokens, enroll as enroll_token,
@@ -7,7 +7,7 @@ pub use crate::access::tokens::{
 };
 pub use crate::access::{audit, authority, keys, login};
 pub use crate::backup::formats::{archive, neuvector, vault};
-pub use crate::connection::{config, operator_files, port_forward};
+pub use crate::connection::{config, port_forward};
 pub use crate::files::{
     config as config_file, keys as key_files, private as private_file, staging,
 };
@@ -36,4 +36,22 @@ pub mod users {
     pub use crate::access::users::*;
     #[cfg(feature = "server")]
     pub use crate::server::admin_recovery::recover_admin;
+}
+
+pub mod operator_files {
+    pub use crate::connection::user_files::{UserFiles as OperatorFiles, *};
+}
+
+impl crate::Session {
+    #[doc(hidden)]
+    pub fn operator_dir(&self) -> crate::Result<std::path::PathBuf> {
+        self.user_dir()
+    }
+}
+
+impl findings::FindingView {
+    #[doc(hidden)]
+    pub fn last_good_point(&self) -> Option<u64> {
+        self.last_good_backup()
+    }
 }

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::ops::Deref;
 
-use point::label_selector::LabelSelector;
+use backup::label_selector::LabelSelector;
 use proto::v1;
 use proto_types::Code;
 

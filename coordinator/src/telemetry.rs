@@ -45,15 +45,15 @@ proto::metric_names! {
     UPLOAD_BYTES Counter "strongroom_upload_bytes_total" "Encrypted bytes that this coordinator received from agents.";
     UPLOAD_SECONDS Histogram "strongroom_upload_seconds" "Time from the first byte of a bundle until a quorum has stored it.";
     STORED Counter "strongroom_bundles_stored_total" "Bundles fsynced by this coordinator, by `way` (upload, log, repair, bucket).";
-    POINTS Counter "strongroom_points_committed_total" "Backups committed through this coordinator.";
-    POINTS_REMOVED Counter "strongroom_points_removed_total" "Backups that this coordinator pruned as leader.";
+    BACKUPS Counter "strongroom_points_committed_total" "Backups committed through this coordinator.";
+    BACKUPS_REMOVED Counter "strongroom_points_removed_total" "Backups that this coordinator pruned as leader.";
     RESTORES Counter "strongroom_restores_total" "Finished restores that users and agents reported to this coordinator, by `member_cluster` and result (succeeded, failed). Excludes previews and restores without coordinators.";
-    NEWEST_POINT Gauge "strongroom_newest_point_timestamp_seconds" "Commit time of a cluster's newest complete backup, as applied on this coordinator, by cluster name (in `cluster` and `member_cluster`); the registration time if there is none; NaN after the cluster is deleted.";
-    PROVED_POINT Gauge "strongroom_cluster_newest_proved_point_timestamp_seconds" "Commit time of a cluster's newest complete backup that has no lost bundles, by `member_cluster`; 0 if there is none.";
+    NEWEST_BACKUP Gauge "strongroom_newest_point_timestamp_seconds" "Commit time of a cluster's newest complete backup, as applied on this coordinator, by cluster name (in `cluster` and `member_cluster`); the registration time if there is none; NaN after the cluster is deleted.";
+    COMPLETE_BACKUP Gauge "strongroom_cluster_newest_proved_point_timestamp_seconds" "Commit time of a cluster's newest complete backup that has no lost bundles, by `member_cluster`; 0 if there is none.";
     CLUSTER_PROTECTED Gauge "strongroom_cluster_protected" "1 if a cluster is protected and 0 if not, by `member_cluster`; NaN if it is revoked or deleted, or while this coordinator has no leader.";
     UNPROTECTED_REASONS Gauge "strongroom_cluster_unprotected_reasons" "Reasons why a cluster is not protected, by `member_cluster` and `reason`; absent until the first, 0 after the last has ended.";
     CLUSTER_LABEL Gauge "strongroom_cluster_label" "1 for each label of a cluster, by `member_cluster` and `cluster_label` (such as `env=prod`); 0 after the label is removed.";
-    CLUSTER_POINTS Gauge "strongroom_cluster_points" "Retained backups, by `member_cluster`.";
+    CLUSTER_BACKUPS Gauge "strongroom_cluster_points" "Retained backups, by `member_cluster`.";
     CLUSTER_BYTES Gauge "strongroom_cluster_stored_bytes" "Encrypted size of a cluster's backups, excluding replicas, by `member_cluster`.";
     CLUSTER_FINDINGS Gauge "strongroom_cluster_findings" "Open findings of a cluster, by `member_cluster` and severity.";
     AGENT_SEEN Gauge "strongroom_cluster_agent_seen_timestamp_seconds" "Time at which a cluster's agent last contacted this coordinator or committed a backup, by `member_cluster`; 0 if never. An agent contacts only one coordinator, so use the maximum.";
@@ -319,8 +319,8 @@ pub(crate) fn peer_copy_failed(bundle: BundleId, peer: NodeId, error: &proto::Ap
     );
 }
 
-pub(crate) fn point_committed(cluster: ClusterId, sequence: Sequence, added_bytes: u64) {
-    counter!(POINTS).increment(1);
+pub(crate) fn backup_committed(cluster: ClusterId, sequence: Sequence, added_bytes: u64) {
+    counter!(BACKUPS).increment(1);
     tracing::info!(
         event = "point_committed", %cluster, sequence = sequence.get(), added_bytes,
         "backup committed"
@@ -336,8 +336,8 @@ pub(crate) const SEVERITIES: [Severity; 3] =
 pub(crate) struct ClusterGauges {
     pub(crate) registered: LogTime,
     /// Commit time of the newest complete backup that has no lost bundles.
-    pub(crate) proved: Option<LogTime>,
-    pub(crate) points: u64,
+    pub(crate) last_complete: Option<LogTime>,
+    pub(crate) backups: u64,
     pub(crate) stored_bytes: u64,
     /// Number of findings, in the order of [`SEVERITIES`].
     pub(crate) findings: [u64; 3],
@@ -370,11 +370,11 @@ pub(crate) fn cluster(name: &str, figures: Option<&ClusterGauges>) {
     let number = |of: &dyn Fn(&ClusterGauges) -> f64| figures.map_or(f64::NAN, of);
     // Scrapers often add their own `cluster` label to targets, which overrides ours.
     let member = || ("member_cluster", name.to_owned());
-    let newest = number(&|figures| seconds(figures.proved.unwrap_or(figures.registered)));
-    gauge!(NEWEST_POINT, &[("cluster", name.to_owned()), member()]).set(newest);
+    let newest = number(&|figures| seconds(figures.last_complete.unwrap_or(figures.registered)));
+    gauge!(NEWEST_BACKUP, &[("cluster", name.to_owned()), member()]).set(newest);
     for (metric, value) in [
-        (PROVED_POINT, number(&|figures| figures.proved.map_or(0.0, seconds))),
-        (CLUSTER_POINTS, number(&|figures| as_f64(figures.points))),
+        (COMPLETE_BACKUP, number(&|figures| figures.last_complete.map_or(0.0, seconds))),
+        (CLUSTER_BACKUPS, number(&|figures| as_f64(figures.backups))),
         (CLUSTER_BYTES, number(&|figures| as_f64(figures.stored_bytes))),
         (AGENT_SEEN, number(&|figures| figures.agent_seen.map_or(0.0, seconds))),
         (CLUSTER_RPO, number(&|figures| as_f64(figures.rpo_ms.unwrap_or(0)) / 1000.0)),
@@ -554,9 +554,9 @@ pub(crate) fn unneeded_removed(bundles: u64) {
     tracing::info!(event = "unneeded_removed", bundles, "removed bundles that no backup needs");
 }
 
-pub(crate) fn points_removed(cluster: ClusterId, points: u64) {
-    counter!(POINTS_REMOVED).increment(points);
-    tracing::info!(event = "points_removed", %cluster, points, "pruned backups");
+pub(crate) fn backups_removed(cluster: ClusterId, backups: u64) {
+    counter!(BACKUPS_REMOVED).increment(backups);
+    tracing::info!(event = "points_removed", %cluster, points = backups, "pruned backups");
 }
 
 pub(crate) fn snapshot_age(age_ms: Option<u64>) {
@@ -639,12 +639,12 @@ pub(crate) fn connection_refused(address: Option<IpAddr>) {
 }
 
 /// Logs a denied request that was not audited because too many distinct denials were pending.
-pub(crate) fn audit_refusal_not_counted(sender: &AuditSender, act: &str, code: Code) {
+pub(crate) fn audit_refusal_not_counted(sender: &AuditSender, action: &str, code: Code) {
     tracing::warn!(
         event = "audit_refusal_not_counted",
         actor = sender.actor.kind(),
         name = sender.actor.name(),
-        act,
+        act = action,
         code = code.as_str(),
         "a refused request was not recorded in the audit log: too many distinct refusals at once"
     );
@@ -658,7 +658,7 @@ pub(crate) fn register_metrics() {
     // Initialize the series to zero, so that `rate()` includes their first increment.
     counter!(REJECTED, "reason" => proto_types::Code::Unavailable.as_str()).increment(0);
     counter!(CONNECTIONS_REFUSED).increment(0);
-    for name in [POINTS, POINTS_REMOVED, UPLOAD_BYTES, READ_BYTES, LEADER_CHANGES] {
+    for name in [BACKUPS, BACKUPS_REMOVED, UPLOAD_BYTES, READ_BYTES, LEADER_CHANGES] {
         counter!(name).increment(0);
     }
     for name in [UPLOAD_SECONDS, SNAPSHOT_SECONDS] {

@@ -99,7 +99,7 @@ impl FuzzFleet {
             // Shutdown is never requested, so any exit is a failure.
             panic!("the coordinator ended: {:?}", run.await);
         });
-        let admin = Principal::Operator { name: "admin".to_owned(), role: Role::Admin };
+        let admin = Principal::User { name: "admin".to_owned(), role: Role::Admin };
         let agent = Principal::Agent(ClusterId::from_bytes([7; 16]));
         let _entered = runtime.enter();
         let callers = [("admin", admin), ("agent", agent)].map(|(name, party)| {

@@ -9,6 +9,7 @@ use std::io::Write;
 use std::path::Path;
 use std::sync::{Arc, LazyLock};
 
+use backup::export::ExportBackupStore;
 use client::access::tokens::enroll::EnrollToken;
 use client::access::tokens::join::JoinToken;
 use client::access::tokens::profile::SsoProfile;
@@ -17,7 +18,6 @@ use client::files::identities::Identities;
 use client::files::keys::decrypt_share;
 use coordinator::snapshot_file;
 use coordinator_core::codec;
-use point::export::ExportPointStore;
 use proto::env::Env;
 use proto_types::access::{Acknowledgement, ClusterSet, MembershipProof, SignedEntry};
 use proto_types::{ClusterId, FleetId, SigningPublicKey};
@@ -72,7 +72,7 @@ pub fn export_file(bytes: &[u8]) {
         LazyLock::new(|| tokio::runtime::Builder::new_current_thread().build().expect("a runtime"));
     let mut file = tempfile::NamedTempFile::new_in(grpc::scratch_dir()).expect("a file");
     file.write_all(bytes).expect("a file in memory");
-    let _ = RUNTIME.block_on(ExportPointStore::open(file.path(), &Env::system()));
+    let _ = RUNTIME.block_on(ExportBackupStore::open(file.path(), &Env::system()));
 }
 
 /// Parses a Vault or Consul snapshot. An accepted snapshot's chunks must reassemble into an

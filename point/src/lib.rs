@@ -1,30 +1,16 @@
-//! Reads, exports, compares and restores backups, and defines the traits that sources and restore
-//! targets implement.
+//! The released name of the `backup` package. Do not use it in new code.
 //!
-//! This crate depends on the protocol and the encrypted bundle format, but never on coordinator
-//! internals or on a specific kind of source (invariant L1).
+//! The SDK's signatures contain types of that package, so released programs depend on this path.
 
-pub mod diff;
-pub mod encrypt;
-pub mod export;
-pub mod files;
-pub mod history;
-pub mod inspect;
-pub mod items;
-pub mod keys;
-pub mod label_selector;
-pub mod opened;
-pub mod patterns;
-pub mod point_store;
-pub mod progress;
-pub mod restore;
-pub mod retry_log;
-pub mod source;
-#[doc(hidden)]
-pub mod testing;
-pub mod text;
-#[doc(hidden)]
-pub use crate::keys::pin_store;
+pub use backup::{OpenedBackup as OpenedPoint, *};
 
-pub use opened::{DecryptionKey, OpenedPoint};
-pub use text::suggestions::closest_match;
+pub mod opened {
+    pub use backup::opened::{BackupReadError as PointError, OpenedBackup as OpenedPoint, *};
+}
+
+pub mod point_store {
+    pub use backup::store::{
+        BackupInfo as PointInfo, BackupSelector as PointSelector, BackupStore as PointStore,
+        SourceStatusInfo as ProofInfo, *,
+    };
+}

@@ -52,7 +52,7 @@ pub enum Principal {
     /// The agent of a workload cluster.
     Agent(ClusterId),
     /// A user: a person or a program that acts for one.
-    Operator {
+    User {
         /// The user's name.
         name: String,
         /// The user's role.
@@ -64,7 +64,7 @@ impl Principal {
     /// Returns whether this is a user who logged in through the OIDC provider. Such a user's
     /// certificate is short-lived and cannot be renewed.
     pub fn is_sso(&self) -> bool {
-        matches!(self, Self::Operator { name, .. } if is_sso_user_name(name))
+        matches!(self, Self::User { name, .. } if is_sso_user_name(name))
     }
 
     /// Returns the DNS label that follows a user's role.
@@ -85,7 +85,7 @@ impl fmt::Display for Principal {
         match self {
             Self::Coordinator(node) => write!(f, "coordinator {node}"),
             Self::Agent(cluster) => write!(f, "agent of cluster {cluster}"),
-            Self::Operator { name, role } => write!(f, "{} {name}", role.as_str()),
+            Self::User { name, role } => write!(f, "{} {name}", role.as_str()),
         }
     }
 }
@@ -105,7 +105,7 @@ impl Identity {
                 vec![format!("{node}.coordinator.{fleet}.{SUFFIX}"), coordinator_server_name(fleet)]
             }
             Principal::Agent(cluster) => vec![format!("{cluster}.agent.{fleet}.{SUFFIX}")],
-            Principal::Operator { name, role } => {
+            Principal::User { name, role } => {
                 vec![format!(
                     "{name}.{}.{}.{fleet}.{SUFFIX}",
                     role.as_str(),
@@ -148,7 +148,7 @@ impl Identity {
                 let role = [Role::Viewer, Role::Operator, Role::Admin]
                     .into_iter()
                     .find(|known| known.as_str() == *role)?;
-                let user = Principal::Operator { name: (*name).to_owned(), role };
+                let user = Principal::User { name: (*name).to_owned(), role };
                 ((user.user_label() == *label).then_some(user)?, fleet)
             }
             _ => return None,
@@ -167,8 +167,8 @@ mod tests {
         for party in [
             Principal::Coordinator(NodeId::new(3)),
             Principal::Agent(ClusterId::from_bytes([9; 16])),
-            Principal::Operator { name: "ann".into(), role: Role::Admin },
-            Principal::Operator { name: "sso-ann-0123456789ab".into(), role: Role::Viewer },
+            Principal::User { name: "ann".into(), role: Role::Admin },
+            Principal::User { name: "sso-ann-0123456789ab".into(), role: Role::Viewer },
         ] {
             let identity = Identity { fleet, party };
             let names = identity.dns_names();

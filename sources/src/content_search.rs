@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
+use backup::history::item_comparison::is_key;
+use backup::history::{HistoryReader, ItemChangeKind, UnreadBackups};
+use backup::items::content_query::{ContentQuery, FieldMatch};
+use backup::items::document::{DocumentBody, SecretDisplay};
+use backup::opened::BackupReadError;
 use bundle::{BlobId, Item, ItemKey, ItemKind, Piece};
-use point::history::item_comparison::is_key;
-use point::history::{HistoryReader, ItemChangeKind, UnreadBackups};
-use point::items::content_query::{ContentQuery, FieldMatch};
-use point::items::document::{DocumentBody, SecretDisplay};
-use point::opened::PointError;
 use source_http::is_snapshot;
 
 use crate::documents::{matching_fields, read_versions};
@@ -60,7 +60,7 @@ pub async fn search<'t>(
     timeline: &'t Timeline,
     items: &[&[ItemVersionRun<'t>]],
     query: &ContentQuery,
-) -> Result<ContentMatches<'t>, PointError> {
+) -> Result<ContentMatches<'t>, BackupReadError> {
     let (mut found, mut keys) = (ContentMatches::default(), BTreeSet::new());
     // A server's items are read together with the snapshot of their backup.
     let mut batches: BTreeMap<(&str, Option<usize>, u64), Vec<&ItemVersionRun<'t>>> =
@@ -88,7 +88,7 @@ pub async fn search<'t>(
         }
     }
     for runs in batches.into_values() {
-        let info = |run: &ItemVersionRun<'_>| &timeline.points[run.first].info;
+        let info = |run: &ItemVersionRun<'_>| &timeline.backups[run.first].info;
         let versions: Vec<_> = runs.iter().map(|run| (info(run), run.item)).collect();
         let others = |key: &ItemKey| timeline.beside(runs[0], key);
         let is_key = |item: &Item| keys.contains(&item.key);

@@ -1,17 +1,17 @@
 //! Reads items for display or for a search of their contents, with the renderer of each item's source kind.
 
-use bundle::{Item, ItemKey, ItemKind};
-use point::diff::DiffContext;
-use point::history::HistoryReader;
-use point::history::item_comparison::is_key;
-use point::history::items::find;
-use point::items::content_query::{ContentQuery, FieldMatch};
-use point::items::document::{
+use backup::diff::DiffContext;
+use backup::history::HistoryReader;
+use backup::history::item_comparison::is_key;
+use backup::history::items::find;
+use backup::items::content_query::{ContentQuery, FieldMatch};
+use backup::items::document::{
     DecryptedItem, DocumentBody, DocumentRenderer, ItemDocument, SecretDisplay,
 };
-use point::items::records::record_summary;
-use point::opened::{OpenedPoint, PointError};
-use point::point_store::PointInfo;
+use backup::items::records::record_summary;
+use backup::opened::{BackupReadError, OpenedBackup};
+use backup::store::BackupInfo;
+use bundle::{Item, ItemKey, ItemKind};
 use proto_types::ByteCount;
 
 use crate::KINDS;
@@ -45,11 +45,11 @@ fn file(stored: &DecryptedItem, context: &DiffContext, secrets: SecretDisplay) -
 /// An item that another backup stores as a key is treated as one here too.
 #[proto::boxed]
 pub async fn read(
-    backup: &OpenedPoint,
+    backup: &OpenedBackup,
     items: &[&Item],
     is_key_elsewhere: &dyn Fn(&Item) -> bool,
     secrets: SecretDisplay,
-) -> Result<Vec<ItemDocument>, PointError> {
+) -> Result<Vec<ItemDocument>, BackupReadError> {
     let items: Vec<_> = items.iter().map(|item| (backup.info(), *item)).collect();
     let others = |key: &ItemKey| find(&backup.manifest().items, key);
     read_versions(&HistoryReader::of(backup), &items, &others, is_key_elsewhere, secrets).await
@@ -70,11 +70,11 @@ pub fn matching_fields(
 /// Like [`read`], for items of several backups. `others` finds an item in the backup of the first.
 pub(crate) async fn read_versions<'a>(
     reader: &HistoryReader<'_>,
-    items: &[(&PointInfo, &Item)],
+    items: &[(&BackupInfo, &Item)],
     others: &dyn Fn(&ItemKey) -> Option<&'a Item>,
     is_key_elsewhere: &dyn Fn(&Item) -> bool,
     secrets: SecretDisplay,
-) -> Result<Vec<ItemDocument>, PointError> {
+) -> Result<Vec<ItemDocument>, BackupReadError> {
     let (backup, Some((info, first))) = (reader.through, items.first()) else {
         return Ok(Vec::new());
     };

@@ -5,8 +5,8 @@ pub mod content_search;
 pub mod documents;
 pub mod history;
 
+use backup::source::{SourceIssue, SourceItemType, SourceKind};
 use bundle::Item;
-use point::source::{SourceIssue, SourceItemType, SourceKind};
 
 /// The registry of source kinds.
 pub const KINDS: [&SourceKind; 6] = [
@@ -55,8 +55,8 @@ pub fn all_issues() -> impl Iterator<Item = SourceIssue> {
 mod tests {
 
     use super::*;
-    use point::source::IssueScope;
-    use point::text::stored_text;
+    use backup::source::IssueScope;
+    use backup::text::stored_text;
 
     #[test]
     fn every_counted_reason_has_a_displayed_form() {

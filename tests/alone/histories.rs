@@ -17,7 +17,7 @@ fn verdict(rows: &[CallRow]) -> LinearizabilityVerdict {
     let file = place.path().join("history.jsonl");
     let calls: Vec<HistoryCall> = (1..)
         .zip(rows)
-        .map(|(client, (kind, answer, epoch, point, after, begun, ended))| HistoryCall {
+        .map(|(client, (kind, answer, epoch, backup, after, begun, ended))| HistoryCall {
             cluster: "harbour".to_owned(),
             client,
             begun: *begun,
@@ -26,9 +26,9 @@ fn verdict(rows: &[CallRow]) -> LinearizabilityVerdict {
             answer: *answer,
             epoch: *epoch,
             // Two backups with the same parent have the same sequence number but different marks.
-            sequence: if *kind == HistoryCallKind::Commit { after / 10 + 1 } else { point / 10 },
-            manifest: format!("{point:02}"),
-            mark: *point,
+            sequence: if *kind == HistoryCallKind::Commit { after / 10 + 1 } else { backup / 10 },
+            manifest: format!("{backup:02}"),
+            mark: *backup,
             parent: format!("{after:02}"),
         })
         .collect();

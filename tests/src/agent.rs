@@ -37,9 +37,9 @@ pub const KEY_CHECK_NEVER: &str = "key_check_seconds = 0\n";
 
 /// Returns an admin CLI with its own operator directory for this cluster.
 fn admin_of(fleet: &Fleet, cluster: &str) -> Cli {
-    let admin = fleet.operator(Role::Admin);
-    let operator = fleet.directory().join(format!("operator-{cluster}"));
-    Cli::for_fleet(&operator, &fleet.addresses(), admin.files())
+    let admin = fleet.user(Role::Admin);
+    let user_dir = fleet.directory().join(format!("operator-{cluster}"));
+    Cli::for_fleet(&user_dir, &fleet.addresses(), admin.files())
 }
 
 impl Agent {
@@ -244,8 +244,8 @@ impl Agent {
         .await;
         // A partial backup is still committed and has a sequence number.
         let is_partial = done.exit != 0 && done.error().0 == "PARTIAL";
-        let point = if is_partial { done.json() } else { done.success().json() };
-        point["sequence"].as_u64().unwrap_or_else(|| panic!("no sequence in {point}"))
+        let backup = if is_partial { done.json() } else { done.success().json() };
+        backup["sequence"].as_u64().unwrap_or_else(|| panic!("no sequence in {backup}"))
     }
 
     /// Returns the findings for this agent's cluster.

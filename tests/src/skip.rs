@@ -92,7 +92,7 @@ pub fn systemd_analyze() -> Result<(), String> {
 
 /// Returns the file that lists the skips of this `cargo test` run, one `REASON<tab>TEST` per line.
 ///
-/// All test binaries of a run have the same parent process. The `counterpart` package's tests write
+/// All test binaries of a run have the same parent process. The `neuvector-mock` package's tests write
 /// to this file too.
 pub fn skip_log() -> PathBuf {
     std::env::temp_dir().join(format!("strongroom-skips-{}", std::os::unix::process::parent_id()))

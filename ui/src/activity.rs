@@ -3,8 +3,8 @@
 use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex};
 
+use backup::progress::ReadinessUpdate;
 use client::{Client, Observer, ProgressIndicator, ProgressUnit};
-use point::progress::ReadinessUpdate;
 
 use crate::state::lock;
 

@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use client::backup::{BackupBrowser, BackupRef, PointKey};
+use client::backup::{BackupBrowser, BackupKey, BackupRef};
 use client::connection::config::UserIdentity;
 use client::{Client, Config, Error, Result, Session};
 use tokio::time::{Instant, sleep};
@@ -32,7 +32,7 @@ impl FleetConnection {
 
     /// Returns the user and their client. It reconnects after a new login or a renewal.
     pub(crate) fn get(&self) -> Result<(UserIdentity, Client)> {
-        let config = Config::load(&self.session.operator_dir()?)?;
+        let config = Config::load(&self.session.user_dir()?)?;
         let user = config.user()?;
         user.require_unexpired(self.session.env().clock.now(), self.session.time_zone())?;
         let mut cached = lock(&self.client);
@@ -49,7 +49,7 @@ impl FleetConnection {
         &self,
         client: &Client,
         id: &str,
-        keys: &[PointKey],
+        keys: &[BackupKey],
     ) -> Result<Arc<BackupBrowser>> {
         if let Some((_, backup)) = lock(&self.backups).iter().find(|(_, it)| it.id() == id) {
             return Ok(backup.clone());

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use backup::source::source_finding_kinds::{EMPTIED, KEYS_GONE, MASS_DELETION, PART_EMPTIED};
 use client::Result;
 use client::backup::DeletedNamespace;
 use client::fleet::findings::FindingView;
-use point::source::source_finding_kinds::{EMPTIED, KEYS_GONE, MASS_DELETION, PART_EMPTIED};
 
 use crate::activity::Activity;
 use crate::request::PageRequest;

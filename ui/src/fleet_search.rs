@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use client::backup::{
-    ChangesRequest, ChangesView, ContentQuery, FindRequest, FindView, NameFilter, PointKey,
+    BackupKey, ChangesRequest, ChangesView, ContentQuery, FindRequest, FindView, NameFilter,
 };
 use client::{Client, Result};
 use tokio::sync::watch;
@@ -27,7 +27,7 @@ pub(crate) trait FleetSearch: Send + 'static {
     async fn run(
         &self,
         client: &Client,
-        keys: &[PointKey],
+        keys: &[BackupKey],
         on_cluster: impl FnMut(&dyn Fn() -> Self::View) -> ControlFlow<()>,
     ) -> Result<Self::View>;
 }
@@ -38,7 +38,7 @@ impl FleetSearch for (ChangesRequest, NameFilter) {
     async fn run(
         &self,
         client: &Client,
-        keys: &[PointKey],
+        keys: &[BackupKey],
         on_cluster: impl FnMut(&dyn Fn() -> ChangesView) -> ControlFlow<()>,
     ) -> Result<ChangesView> {
         client.change_feed(&self.0, &self.1, keys, on_cluster).await
@@ -51,7 +51,7 @@ impl FleetSearch for (FindRequest, Option<ContentQuery>) {
     async fn run(
         &self,
         client: &Client,
-        keys: &[PointKey],
+        keys: &[BackupKey],
         on_cluster: impl FnMut(&dyn Fn() -> FindView) -> ControlFlow<()>,
     ) -> Result<FindView> {
         client.repository().search(&self.0, self.1.as_ref(), keys, on_cluster).await

@@ -172,7 +172,7 @@ impl ProblemRow {
         finding: &FindingView,
         deletions: &Deletions,
     ) {
-        let held = format!("{cluster}@{}", finding.last_good_point().unwrap_or(0));
+        let held = format!("{cluster}@{}", finding.last_good_backup().unwrap_or(0));
         let (namespaces, lookup) = (deletions.of(finding), deletions.lookup(finding));
         let (mut can_decrypt, mut note) = (request.keys().is_ok(), String::new());
         match lookup {

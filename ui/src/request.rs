@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::http::Method;
 use axum::http::request::Parts;
-use client::backup::{BackupBrowser, PointKey};
+use client::backup::{BackupBrowser, BackupKey};
 use client::connection::config::UserIdentity;
 use client::datetime::{self, TimeArgument, TimeArgumentUsage};
 use client::selector::Selector;
@@ -65,7 +65,7 @@ impl PageRequest {
     }
 
     /// Returns the user's keys, or an error that explains how to get one.
-    pub(crate) fn keys(&self) -> Result<&[PointKey]> {
+    pub(crate) fn keys(&self) -> Result<&[BackupKey]> {
         Some(&self.state.options.keys[..]).filter(|keys| !keys.is_empty()).ok_or_else(|| {
             Error::new(Code::WrongKey, "backups are encrypted, and the UI was started without a key").with_remedy(format!(
                 "create your personal key with `strongroom access fingerprint`, ask a signer to run \

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock};
 
-use client::backup::{BackupLocation, BackupRef, PointView};
+use client::backup::{BackupLocation, BackupRef, BackupView};
 use client::restore::{
     self, ConflictPolicy, RestoreSummary, UndoAction, UndoRequest, UndoSummary, list_contexts,
 };
@@ -36,7 +36,7 @@ pub(crate) struct RestoreChoices {
     pub(crate) form: Params,
     /// The items that the user has unchecked in a plan, each with its exclude pattern.
     pub(crate) left_out: BTreeMap<String, String>,
-    pub(crate) backup: PointView,
+    pub(crate) backup: BackupView,
     pub(crate) key_index: usize,
 }
 

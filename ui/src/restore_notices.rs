@@ -1,9 +1,9 @@
 //! Adapts the warnings and notes of a restore, which were written for the CLI, to a page that has
 //! buttons for the flags and commands that they suggest.
 
+use backup::restore::SafetyCopy;
 use client::Error;
 use client::restore::RestoreSummary;
-use point::restore::SafetyCopy;
 
 use crate::activity::ActivitySnapshot;
 
@@ -70,7 +70,7 @@ impl RestoreNotices {
             let remarks = report.remarks.iter();
             self.others.extend(remarks.map(|it| it.replace(" To check it, pass --wait.", "")));
             self.others.extend(report.kept.iter().map(|copy| match copy {
-                SafetyCopy::Point(id) => format!("The overwritten data is saved in backup {id}."),
+                SafetyCopy::Backup(id) => format!("The overwritten data is saved in backup {id}."),
                 SafetyCopy::File(path) => {
                     format!("The overwritten data is saved, encrypted, in `{}`.", path.display())
                 }

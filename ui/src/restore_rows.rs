@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, HashSet};
 
+use backup::diff::RenderedChange;
+use backup::progress::{ReadinessState, ReadinessUpdate};
+use backup::restore::{ItemOutcome, RestoreAction, collapse_skipped};
 use client::Error;
 use client::backup::item_title;
 use client::restore::{RestoreSummary, RestoreWrites, TargetSummary, UndoAction, UndoSummary};
-use point::diff::RenderedChange;
-use point::progress::{ReadinessState, ReadinessUpdate};
-use point::restore::{ItemOutcome, RestoreAction, collapse_skipped};
 
 use crate::text;
 

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use client::backup::{ChangesView, DeletedNamespace, FindView, PointKey};
+use client::backup::{BackupKey, ChangesView, DeletedNamespace, FindView};
 use client::fleet::timeline::ClusterTimeline;
 use client::restore::RestoreRequest;
 use client::{Error, Result, Session};
@@ -21,7 +21,7 @@ pub struct UiOptions {
     /// Its observer receives the messages for the terminal.
     pub session: Session,
     /// The keys that decrypt backups. Without any, contents are unavailable.
-    pub keys: Vec<PointKey>,
+    pub keys: Vec<BackupKey>,
     /// For each key, the flags that pass it to the CLI.
     pub key_args: Vec<Vec<String>>,
     /// The flags that pass the session's Vault seal key to the CLI.

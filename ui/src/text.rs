@@ -4,12 +4,12 @@ use std::borrow::Borrow;
 use std::fmt;
 
 use askama::filters::{Escaper, Html};
+use backup::history::ItemChangeKind;
+use backup::restore::RestoreError;
+use backup::text::escape::plain_lines;
 use client::fleet::status::cluster_health::ClusterHealth;
 use client::fleet::verdict::Verdict;
 use client::{Error, datetime};
-use point::history::ItemChangeKind;
-use point::restore::RestoreError;
-use point::text::escape::plain_lines;
 use proto_types::{ByteCount, Code, LogTime};
 
 use crate::prose::{ProseSpan, spans};

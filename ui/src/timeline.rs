@@ -262,7 +262,7 @@ impl TimelineFacts<'_> {
                 deletions.insert(before, row("deletion", at_ms, &text));
             }
             if finding.is_data_loss() {
-                if let Some(held) = finding.last_good_point().filter(|_| namespaces.is_empty()) {
+                if let Some(held) = finding.last_good_backup().filter(|_| namespaces.is_empty()) {
                     let text = format!("Data loss after {cluster}@{held} ({})", finding.kind);
                     deletions
                         .entry(held)

@@ -7,7 +7,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use point::keys::pin_store::{KnownHeads, SeenHead};
+use backup::keys::pin_store::{KnownHeads, SeenHead};
 use proto::env::Env;
 use proto_types::{ClusterId, FleetId};
 use tokio::sync::oneshot;

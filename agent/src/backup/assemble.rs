@@ -3,13 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
-use bundle::{BlobLocation, Item, ItemKey, ItemKind, Piece};
-use point::encrypt::EncryptOutput;
-use point::encrypt::item_collector::{self, ItemCollector, retain_by_index};
-use point::source::{
+use backup::encrypt::EncryptOutput;
+use backup::encrypt::item_collector::{self, ItemCollector, retain_by_index};
+use backup::source::{
     AtomicGroup, Entry, EntryAttributes, EntryVersion, SourceIssue, SourceIssues, StorageClass,
     UnknownPaths, ancestors,
 };
+use bundle::{BlobLocation, Item, ItemKey, ItemKind, Piece};
 use proto_types::BundleId;
 
 use super::changes::ItemListChanges;
@@ -91,7 +91,7 @@ pub(crate) struct SourceSurvey {
     pub(crate) is_failed: bool,
     /// Whether the source was not listed, and its items come from the previous backup.
     pub(crate) is_as_last: bool,
-    /// See [`point::source::SourceListing::metadata`].
+    /// See [`backup::source::SourceListing::metadata`].
     pub(crate) metadata: Vec<u8>,
     /// Cursor into the previous backup's items.
     at: usize,
@@ -119,9 +119,9 @@ impl SourceSurvey {
     /// Reuses the previous items of a source that this run skips. Returns `None` if the previous
     /// backup did not read the source.
     pub(crate) fn of_skipped(source: &str, previous: &PreviousBackup) -> Option<Self> {
-        let mut proofs = previous.current.proofs.iter();
-        let proof = proofs.find(|proof| proof.source == source)?;
-        let is_known = !previous.is_absent && was_read(&proof.state);
+        let mut source_statuses = previous.current.source_statuses.iter();
+        let status = source_statuses.find(|status| status.source == source)?;
+        let is_known = !previous.is_absent && was_read(&status.state);
         is_known.then(|| Self { is_failed: false, ..Self::of_unreachable(source, Some(previous)) })
     }
 

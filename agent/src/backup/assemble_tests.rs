@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use backup::source::EntryMetadata;
 use bundle::{FileTime, Keyring, Manifest, ManifestForm, ManifestTotals, SigningKey, Xattr};
-use point::source::EntryMetadata;
 use proto_types::env::SystemRandom;
 use proto_types::{DekId, LogTime, Sequence};
 
@@ -63,7 +63,7 @@ fn previous(base: Vec<Item>, current: Vec<Item>) -> PreviousBackup {
             form: ManifestForm::Full,
             totals: ManifestTotals::of(&items),
             items,
-            proofs: vec![],
+            source_statuses: vec![],
             metadata: Default::default(),
         })
     };
@@ -294,7 +294,7 @@ fn backup_stores_atomic_group_completely_or_omits_it() {
 fn backup_does_not_duplicate_reread_identical_items() {
     let empty = |path: &str| Item { size: 0, content: vec![], ..item(path, A, 1) };
     let mut last = vec![empty("a"), empty("b"), empty("c")];
-    let private = point::source::EntryAttributes::PRIVATE;
+    let private = backup::source::EntryAttributes::PRIVATE;
     for item in &mut last {
         (item.mode, item.uid, item.gid, item.modified) =
             (private.mode, private.uid, private.gid, private.modified);

@@ -94,18 +94,18 @@ impl BaseManifest {
         }
     }
 
-    /// Builds the delta manifest of the newer backup. `point` is that backup's manifest without
+    /// Builds the delta manifest of the newer backup. `backup` is that backup's manifest without
     /// items.
     pub(crate) fn delta(
         &self,
-        point: &Manifest,
+        backup: &Manifest,
         last: &[Item],
         changes: &ItemListChanges,
     ) -> Result<Manifest, ManifestError> {
         let own = self.drift.values().flatten().cloned().collect();
         let new = self.drift.keys().filter_map(|key| changes.find(last, key)).cloned().collect();
         // All other items are identical in both, so they cannot appear in the delta.
-        let with = |items| Manifest { items, ..point.clone() };
+        let with = |items| Manifest { items, ..backup.clone() };
         let base = Manifest { metadata: self.metadata.clone(), ..with(own) };
         bundle::delta(self.id, &base, &with(new))
     }

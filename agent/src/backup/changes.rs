@@ -1,9 +1,9 @@
 //! The difference between the item lists of the previous and the new backup. Lists can be very
 //! large and usually differ little, so the new list is never built separately. Performs no I/O.
 
+use backup::encrypt::item_collector::{ItemCollector, retain_by_index};
+use backup::source::EntryVersion;
 use bundle::{Item, ItemKey};
-use point::encrypt::item_collector::{ItemCollector, retain_by_index};
-use point::source::EntryVersion;
 use proto_types::BundleId;
 
 use super::version_cache::{self, ItemNameHash};

@@ -55,7 +55,7 @@ fn manifest(items: Vec<Item>) -> Manifest {
         form: ManifestForm::Full,
         totals: ManifestTotals::of(&items),
         items,
-        proofs: vec![],
+        source_statuses: vec![],
         metadata: Default::default(),
     }
 }
@@ -102,8 +102,8 @@ fn a_base_yields_same_deltas_as_full_manifest() {
     let id = BundleId::from_bytes([7; 32]);
     for own in lists() {
         let own = manifest(own);
-        let seen_from = |point: &Manifest| {
-            let delta = bundle::delta(id, &own, point).unwrap();
+        let seen_from = |backup: &Manifest| {
+            let delta = bundle::delta(id, &own, backup).unwrap();
             BaseManifest::of(id, own.sequence, None, own.items.iter()).before(&delta, &own.items)
         };
         for last in lists() {
@@ -113,8 +113,8 @@ fn a_base_yields_same_deltas_as_full_manifest() {
                 let new = manifest(new);
                 let after = before.after(&last, &changes);
                 assert_eq!(after, seen_from(&new));
-                let point = Manifest { items: vec![], ..new.clone() };
-                let delta = after.delta(&point, &last, &changes).unwrap();
+                let backup = Manifest { items: vec![], ..new.clone() };
+                let delta = after.delta(&backup, &last, &changes).unwrap();
                 assert_eq!(delta, bundle::delta(id, &own, &new).unwrap());
             }
         }

@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use bundle::{Proof, ProofState};
-use point::source::{SettingsFingerprint, SourceConfig};
+use backup::source::{SettingsFingerprint, SourceConfig};
+use bundle::{Completeness, SourceStatus};
 use proto::env::Env;
 use serde::{Deserialize, Serialize};
 
@@ -41,7 +41,7 @@ impl SourceConfigDigests {
     /// Loads the persisted digests. If they are missing or unreadable, the newest backup is assumed
     /// to match the current settings, so that an upgrade triggers no backups.
     pub(super) fn load(directory: &Path, sources: &[SourceConfig]) -> Self {
-        let path = point::files::state_files::versioned_path(directory, FILE, VERSION);
+        let path = backup::files::state_files::versioned_path(directory, FILE, VERSION);
         let noted = std::fs::read(&path).ok();
         let noted =
             noted.and_then(|bytes| serde_json::from_slice::<SavedConfigDigests>(&bytes).ok());
@@ -74,11 +74,11 @@ impl SourceConfigDigests {
 
     /// Updates the digests for an acknowledged backup. A failed source keeps its old digest,
     /// because its items were selected with the old settings.
-    fn mark_read(&mut self, proofs: &[Proof]) {
+    fn mark_read(&mut self, source_statuses: &[SourceStatus]) {
         let is_read = |name: &String| {
-            let is_it = |proof: &&Proof| proof.source == *name;
-            let proof = proofs.iter().find(is_it);
-            proof.is_some_and(|proof| !matches!(proof.state, ProofState::Failed(_)))
+            let is_it = |status: &&SourceStatus| status.source == *name;
+            let status = source_statuses.iter().find(is_it);
+            status.is_some_and(|status| !matches!(status.state, Completeness::Failed(_)))
         };
         self.read.retain(|name, _| self.now.contains_key(name));
         let read = self.now.iter().filter(|(name, _)| is_read(name));
@@ -87,15 +87,15 @@ impl SourceConfigDigests {
 
     /// Records the settings of an acknowledged backup, and saves them if they changed. A lost write
     /// costs one extra backup at the next start.
-    pub(super) async fn record(&mut self, proofs: &[Proof], env: &Env) {
-        self.mark_read(proofs);
+    pub(super) async fn record(&mut self, source_statuses: &[SourceStatus], env: &Env) {
+        self.mark_read(source_statuses);
         if self.read == self.written {
             return;
         }
         let notes = SavedConfigDigests { version: VERSION, sources: self.read.clone() };
         let (path, bytes) = (self.path.clone(), serde_json::to_vec(&notes).unwrap_or_default());
         let written = env
-            .blocking("save source config digests", move || point::files::replace(&path, &bytes))
+            .blocking("save source config digests", move || backup::files::replace(&path, &bytes))
             .await;
         let written = written.map_err(BackupError::from);
         match written.and_then(|written| written.map_err(BackupError::from)) {
@@ -169,13 +169,13 @@ mod tests {
             serde_json::to_vec(&SavedConfigDigests { version: VERSION, sources: Digests::new() });
         std::fs::write(temp.path().join(FILE), none.unwrap()).unwrap();
         let mut tables = SourceConfigDigests::load(temp.path(), &sources(two));
-        let proof = |source: &str, state| Proof { source: source.to_owned(), state };
-        let away = || ProofState::Failed("out of reach".to_owned());
+        let status = |source: &str, state| SourceStatus { source: source.to_owned(), state };
+        let away = || Completeness::Failed("out of reach".to_owned());
         assert_eq!(tables.changed().collect::<Vec<_>>(), ["a", "b"]);
-        tables.mark_read(&[proof("a", ProofState::Proved), proof("b", away())]);
+        tables.mark_read(&[status("a", Completeness::Complete), status("b", away())]);
         assert_eq!(tables.changed().collect::<Vec<_>>(), ["b"]);
-        let incomplete = ProofState::Unproved("one file".to_owned());
-        tables.mark_read(&[proof("a", away()), proof("b", incomplete)]);
+        let incomplete = Completeness::Incomplete("one file".to_owned());
+        tables.mark_read(&[status("a", away()), status("b", incomplete)]);
         assert!(!tables.are_changed());
     }
 }

@@ -3,13 +3,13 @@
 
 use std::collections::BTreeSet;
 
-use bundle::{Proof, ProofState};
+use bundle::{Completeness, SourceStatus};
 use proto_types::BundleId;
 
 /// A full manifest is due when a quarter of the base's items have changed.
 const CHANGED_DIVISOR: u64 = 4;
 /// A full manifest is due after this many backups.
-const POINTS_MAX: u64 = 64;
+const BACKUPS_MAX: u64 = 64;
 /// A full manifest is due when a backup would need more config bundles than this. A commit lists
 /// every bundle that a full manifest drops and must stay under 4 KiB; 48 IDs take 1.5 KiB.
 const BUNDLES_MAX: usize = 48;
@@ -24,7 +24,7 @@ pub(crate) struct DeltaStats {
     /// Number of items that a delta would list, including removals.
     pub(crate) delta_items: u64,
     /// Number of backups since the base, including this one.
-    pub(crate) points_since_base: u64,
+    pub(crate) backups_since_base: u64,
     /// Number of config bundles that the backup would need, including a new one.
     pub(crate) bundles: usize,
     /// Whether something has definitely changed. Items that must be read to find out may be
@@ -69,7 +69,7 @@ pub(crate) fn full_manifest_reason(base: Option<DeltaStats>, asked: bool) -> Opt
         && shape.delta_items.saturating_mul(CHANGED_DIVISOR) >= shape.base_items
     {
         Some(FullReason::Changed)
-    } else if shape.points_since_base >= POINTS_MAX {
+    } else if shape.backups_since_base >= BACKUPS_MAX {
         Some(FullReason::Old)
     } else if shape.bundles > BUNDLES_MAX {
         Some(FullReason::Bundles)
@@ -119,7 +119,7 @@ pub(crate) struct SplitLimits {
 /// Returns the number of config bundles into which a backup may split its new data.
 ///
 /// Released coordinators enforce the limits of a commit, in `coordinator/core/src/limits.rs`. The
-/// size here is an upper bound of their `CommitPoint::entry_bytes`.
+/// size here is an upper bound of their `CommitBackup::entry_bytes`.
 pub(crate) fn new_bundles_max(limits: SplitLimits) -> usize {
     const ADDED_MAX: usize = 8;
     const COMMIT_BYTES_MAX: usize = 4096;
@@ -141,10 +141,12 @@ pub(crate) fn new_bundles_max(limits: SplitLimits) -> usize {
 /// Returns whether any source is missing from the newest backup or failed in it.
 pub(crate) fn lacks_a_source<'a>(
     mut sources: impl Iterator<Item = &'a str>,
-    proofs: &[Proof],
+    source_statuses: &[SourceStatus],
 ) -> bool {
-    let is_read = |proof: &Proof| !matches!(proof.state, ProofState::Failed(_));
-    let has = |source: &str| proofs.iter().any(|proof| proof.source == source && is_read(proof));
+    let is_read = |status: &SourceStatus| !matches!(status.state, Completeness::Failed(_));
+    let has = |source: &str| {
+        source_statuses.iter().any(|status| status.source == source && is_read(status))
+    };
     !sources.all(has)
 }
 
@@ -154,23 +156,27 @@ mod tests {
 
     #[test]
     fn decide_source_needs_backup_until_read() {
-        let proof = |source: &str, state| Proof { source: source.to_owned(), state };
+        let status = |source: &str, state| SourceStatus { source: source.to_owned(), state };
         let away = || "out of reach".to_owned();
         for (state, expected) in [
-            (ProofState::Proved, false),
-            (ProofState::Unproved(away()), false),
-            (ProofState::Failed(away()), true),
+            (Completeness::Complete, false),
+            (Completeness::Incomplete(away()), false),
+            (Completeness::Failed(away()), true),
         ] {
-            let proofs = [proof("a", ProofState::Proved), proof("b", state)];
-            assert_eq!(lacks_a_source(["a", "b"].into_iter(), &proofs), expected, "{proofs:?}");
-            assert!(lacks_a_source(["a", "c"].into_iter(), &proofs));
+            let source_statuses = [status("a", Completeness::Complete), status("b", state)];
+            assert_eq!(
+                lacks_a_source(["a", "b"].into_iter(), &source_statuses),
+                expected,
+                "{source_statuses:?}"
+            );
+            assert!(lacks_a_source(["a", "c"].into_iter(), &source_statuses));
         }
     }
 
     const SMALL: DeltaStats = DeltaStats {
         base_items: 100,
         delta_items: 3,
-        points_since_base: 5,
+        backups_since_base: 5,
         bundles: 7,
         is_changed: true,
     };
@@ -189,8 +195,8 @@ mod tests {
                 Some(FullReason::Changed),
             ),
             (Some(DeltaStats { delta_items: 25, is_changed: false, ..SMALL }), false, None),
-            (Some(DeltaStats { points_since_base: 63, ..SMALL }), false, None),
-            (Some(DeltaStats { points_since_base: 64, ..SMALL }), false, Some(FullReason::Old)),
+            (Some(DeltaStats { backups_since_base: 63, ..SMALL }), false, None),
+            (Some(DeltaStats { backups_since_base: 64, ..SMALL }), false, Some(FullReason::Old)),
             (Some(DeltaStats { bundles: 48, ..SMALL }), false, None),
             (Some(DeltaStats { bundles: 49, ..SMALL }), false, Some(FullReason::Bundles)),
         ] {

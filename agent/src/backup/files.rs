@@ -8,11 +8,11 @@ use std::io::{BufWriter, Write};
 use std::path::Path;
 use std::sync::Arc;
 
+use backup::files::create_private;
 use bundle::{
-    BundleIdentity, KeyBundleSecrets, KeyRequirements, Keyring, Manifest, ManifestForm,
-    ManifestTotals, Proof, ProofState, ReaderRecord, RecoveryPublic, SourceMetadata,
+    BundleIdentity, Completeness, KeyBundleSecrets, KeyRequirements, Keyring, Manifest,
+    ManifestForm, ManifestTotals, ReaderRecord, RecoveryPublic, SourceMetadata, SourceStatus,
 };
-use point::files::create_private;
 use proto::env::Env;
 use proto::v1;
 use proto_types::{BundleId, BundleKind};
@@ -26,19 +26,22 @@ use super::{BackupError, open_error};
 use crate::upload::UploadFile;
 
 /// Returns each source's status, with the reason if it is not complete.
-pub(super) fn proofs(surveys: &[SourceSurvey], source_issues: &SourceIssueCounts) -> Vec<Proof> {
+pub(super) fn source_statuses(
+    surveys: &[SourceSurvey],
+    source_issues: &SourceIssueCounts,
+) -> Vec<SourceStatus> {
     surveys
         .iter()
-        .map(|survey| Proof {
+        .map(|survey| SourceStatus {
             source: survey.source.clone(),
             state: match findings::incomplete_reason(source_issues, &survey.source) {
                 Some(reason)
                     if survey.is_failed || findings::has_failed(source_issues, &survey.source) =>
                 {
-                    ProofState::Failed(reason)
+                    Completeness::Failed(reason)
                 }
-                Some(reason) => ProofState::Unproved(reason),
-                None => ProofState::Proved,
+                Some(reason) => Completeness::Incomplete(reason),
+                None => Completeness::Complete,
             },
         })
         .collect()
@@ -52,17 +55,17 @@ pub(super) fn metadata(surveys: &[SourceSurvey]) -> SourceMetadata {
 }
 
 /// Converts source statuses to the wire format.
-pub(super) fn wire_proofs(proofs: &[Proof]) -> Vec<v1::SourceProof> {
-    proofs
+pub(super) fn wire_source_statuses(source_statuses: &[SourceStatus]) -> Vec<v1::SourceProof> {
+    source_statuses
         .iter()
-        .map(|proof| {
-            let (state, reason) = match &proof.state {
-                ProofState::Proved => (v1::ProofState::Proved, ""),
-                ProofState::Unproved(reason) => (v1::ProofState::Unproved, reason.as_str()),
-                ProofState::Failed(reason) => (v1::ProofState::Failed, reason.as_str()),
+        .map(|status| {
+            let (state, reason) = match &status.state {
+                Completeness::Complete => (v1::ProofState::Proved, ""),
+                Completeness::Incomplete(reason) => (v1::ProofState::Unproved, reason.as_str()),
+                Completeness::Failed(reason) => (v1::ProofState::Failed, reason.as_str()),
             };
             v1::SourceProof {
-                source: proof.source.clone(),
+                source: status.source.clone(),
                 state: state.into(),
                 reason: reason.to_owned(),
             }
@@ -76,7 +79,7 @@ pub(super) struct PreparedBackup {
     pub(super) head: BackupHead,
     pub(super) base: BaseManifest,
     /// The manifest without its items, which are in the previous backup and `changes`.
-    pub(super) point: Manifest,
+    pub(super) backup: Manifest,
     pub(super) changes: Arc<ItemListChanges>,
     pub(super) needs: BTreeSet<BundleId>,
     pub(super) uploads: Vec<UploadFile>,
@@ -110,7 +113,7 @@ impl BackupFileBuilder<'_> {
         config: Vec<UploadFile>,
         secrets: KeyBundleSecrets,
         changes: ItemListChanges,
-        proofs: Vec<Proof>,
+        source_statuses: Vec<SourceStatus>,
         metadata: SourceMetadata,
         previous: Option<&PreviousBackup>,
         full: bool,
@@ -118,13 +121,13 @@ impl BackupFileBuilder<'_> {
     ) -> Result<PreparedBackup, BackupError> {
         let mut uploads = config;
         let last = items_of(previous);
-        let mut point = Manifest {
+        let mut backup = Manifest {
             sequence: self.identity.sequence,
             key_bundle: BundleId::ZERO,
             form: ManifestForm::Full,
             totals: ManifestTotals::of(changes.list(last)),
             items: Vec::new(),
-            proofs,
+            source_statuses,
             metadata,
         };
         let mut needs = KeyRequirements::of(changes.list(last));
@@ -137,7 +140,7 @@ impl BackupFileBuilder<'_> {
             Some(previous) if same_secrets && !keys_changed => self.old_keys(previous).await?,
             _ => self.new_keys(secrets, &needs.secrets, previous).await?,
         };
-        point.key_bundle = keys.bundle;
+        backup.key_bundle = keys.bundle;
         bundle::check_key_bundle(
             &keys.bundle_bytes,
             &keys.wraps_bytes,
@@ -150,14 +153,14 @@ impl BackupFileBuilder<'_> {
         uploads.extend(keys.uploads);
 
         let predecessor = self.parent.map_or(BundleId::ZERO, |parent| parent.manifest);
-        let delta = base.as_ref().map(|base| base.delta(&point, last, &changes)).transpose()?;
+        let delta = base.as_ref().map(|base| base.delta(&backup, last, &changes)).transpose()?;
         let named = delta.as_ref().map(Manifest::config_bundles).unwrap_or_default();
         let changes = Arc::new(changes);
         let encrypted = match delta {
             Some(delta) => self.manifest(predecessor, delta, None, Arc::default()).await?,
             None => {
                 let last = previous.map(|previous| previous.current.clone());
-                self.manifest(predecessor, point.clone(), last, changes.clone()).await?
+                self.manifest(predecessor, backup.clone(), last, changes.clone()).await?
             }
         };
         let head = BackupHead {
@@ -168,12 +171,12 @@ impl BackupFileBuilder<'_> {
         };
         let base = base.unwrap_or_else(|| {
             let dek = Some(self.keyring.current_dek());
-            let base = BaseManifest::of(encrypted.id(), point.sequence, dek, changes.list(last));
-            BaseManifest { metadata: point.metadata.clone(), ..base }
+            let base = BaseManifest::of(encrypted.id(), backup.sequence, dek, changes.list(last));
+            BaseManifest { metadata: backup.metadata.clone(), ..base }
         });
         let needs = needs_of(&head, &base, &named);
         uploads.push(encrypted);
-        Ok(PreparedBackup { identity: self.identity, head, base, point, changes, needs, uploads })
+        Ok(PreparedBackup { identity: self.identity, head, base, backup, changes, needs, uploads })
     }
 
     /// Reuses the previous backup's key bundle.

@@ -4,10 +4,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bundle::ProofState;
-use point::source::findings::{clear, raise};
-use point::source::{IssueScope, SourceError, SourceIssue, source_finding_kinds};
-use point::text::stored_text;
+use backup::source::findings::{clear, raise};
+use backup::source::{IssueScope, SourceError, SourceIssue, source_finding_kinds};
+use backup::text::stored_text;
+use bundle::Completeness;
 use proto::v1;
 use proto_types::{FindingEnd, Sequence, Severity};
 
@@ -86,8 +86,8 @@ pub(crate) fn has_failed(source_issues: &SourceIssueCounts, source: &str) -> boo
 }
 
 /// Returns whether a backup read the source, rather than carrying it over from the previous backup.
-pub(crate) fn was_read(state: &ProofState) -> bool {
-    !matches!(state, ProofState::Failed(reason) if reason.starts_with(OUT_OF_REACH))
+pub(crate) fn was_read(state: &Completeness) -> bool {
+    !matches!(state, Completeness::Failed(reason) if reason.starts_with(OUT_OF_REACH))
 }
 
 /// Summarizes, per source, why a backup is incomplete. Returns an empty string if it is complete.

@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use point::point_store;
-use point::source::findings::send_batch;
+use backup::source::findings::send_batch;
+use backup::store;
 use proto::env::Env;
 use proto::fleet_client::FleetClient;
 use proto::v1::backup_client::BackupClient;
@@ -69,9 +69,9 @@ impl FindingsClient {
     }
 
     /// Holds a backup for a week and returns the hold's expiry time.
-    pub(super) async fn place_timed_hold(&self, point: u64) -> Result<u64, ApiError> {
+    pub(super) async fn place_timed_hold(&self, backup: u64) -> Result<u64, ApiError> {
         let until = self.env.clock.now().plus_millis(HOLD_MILLIS);
-        match point_store::hold(&self.client, &self.cluster, Sequence::new(point), until).await {
+        match store::hold(&self.client, &self.cluster, Sequence::new(backup), until).await {
             Err(error) if error.code() != Code::PointNotFound => Err(error),
             // A backup that no longer exists needs no hold.
             Ok(()) | Err(_) => Ok(until.as_millis()),

@@ -3,13 +3,13 @@
 
 use std::sync::Arc;
 
-use bundle::{BundleIdentity, Kek, Keyring, SigningKey};
-use point::encrypt::{EncryptInput, SECRET_BYTES_MAX, encrypt};
-use point::progress::NoProgress;
-use point::source::{
+use backup::encrypt::{EncryptInput, SECRET_BYTES_MAX, encrypt};
+use backup::progress::NoProgress;
+use backup::source::{
     Entry, EntryReader, FixedKeyDetector, ReadError, Source, SourceError, SourceIssue,
     SourceListing, list_all,
 };
+use bundle::{BundleIdentity, Kek, Keyring, SigningKey};
 use proto::env::Env;
 use proto_types::{BundleFormat, ClusterId, Epoch, FleetId, LogTime, Sequence};
 use sha2::{Digest, Sha256};
@@ -74,7 +74,7 @@ async fn fixed_key_values_are_stored_as_secrets_and_reported() {
     // A value encrypted with another key, and text that only resembles an encrypted value.
     let other = "ldap=ENC(00112233445566778899aabbccddeeff)\n";
     // A value that spans a piece boundary.
-    let piece = usize::try_from(point::source::PIECE_BYTES).unwrap();
+    let piece = usize::try_from(backup::source::PIECE_BYTES).unwrap();
     let long = [&"# nothing\n".repeat(piece / 10 - 2), encrypted.as_str(), other].concat();
     let at = long.find(&encrypted).unwrap();
     assert!(at < piece && at + encrypted.len() > piece);
@@ -87,7 +87,7 @@ async fn fixed_key_values_are_stored_as_secrets_and_reported() {
     for (name, text) in files {
         std::fs::write(root.join(name), text).unwrap();
     }
-    let none = point::patterns::Patterns::default;
+    let none = backup::patterns::Patterns::default;
     let config = DirectoryConfig { path: root, keys: none(), include: none(), exclude: none() };
     let source: Arc<dyn Source> =
         Arc::new(FixedKeySource(DirectorySource::open("vendor", &config).unwrap()));

@@ -27,18 +27,18 @@ pub use crate::backup_error::BackupError;
 pub use engine::{AccessWork, BackupOrigin, BackupRequest, Engine, EngineStatus, saved_access_log};
 
 /// Returns the sources from which a backup could read nothing new.
-pub(crate) fn failed_sources(point: &v1::Point) -> impl Iterator<Item = &str> {
-    sources_in(point, v1::ProofState::Failed)
+pub(crate) fn failed_sources(backup: &v1::Point) -> impl Iterator<Item = &str> {
+    sources_in(backup, v1::ProofState::Failed)
 }
 
 /// Returns the sources for which a backup has missing or outdated items.
-pub(crate) fn incomplete_sources(point: &v1::Point) -> impl Iterator<Item = &str> {
-    sources_in(point, v1::ProofState::Unproved)
+pub(crate) fn incomplete_sources(backup: &v1::Point) -> impl Iterator<Item = &str> {
+    sources_in(backup, v1::ProofState::Unproved)
 }
 
-fn sources_in(point: &v1::Point, state: v1::ProofState) -> impl Iterator<Item = &str> {
-    let found = point.proofs.iter().filter(move |proof| proof.state == i32::from(state));
-    found.map(|proof| proof.source.as_str())
+fn sources_in(backup: &v1::Point, state: v1::ProofState) -> impl Iterator<Item = &str> {
+    let found = backup.proofs.iter().filter(move |status| status.state == i32::from(state));
+    found.map(|status| status.source.as_str())
 }
 
 fn open_error(what: &'static str) -> impl FnOnce(OpenError) -> BackupError {

@@ -3,8 +3,8 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use bundle::ProofState;
-use point::source::{ObservedPoint, PointListener, SourceGuard};
+use backup::source::{BackupListener, ObservedBackup, SourceGuard};
+use bundle::Completeness;
 use proto_types::LogTime;
 
 /// Notifies listeners of backups that were acknowledged or found on the coordinators.
@@ -14,12 +14,12 @@ pub(crate) struct BackupNotifier(Mutex<BackupNotifierState>);
 #[derive(Default)]
 struct BackupNotifierState {
     /// `None` until the listeners are registered.
-    listeners: Option<Vec<Arc<dyn PointListener>>>,
+    listeners: Option<Vec<Arc<dyn BackupListener>>>,
     /// The newest backup, kept only until the listeners are registered because it holds the full
     /// item list.
-    newest: Option<ObservedPoint>,
+    newest: Option<ObservedBackup>,
     /// Commit time of the newest complete backup.
-    proved: Option<LogTime>,
+    last_complete: Option<LogTime>,
 }
 
 impl BackupNotifier {
@@ -27,36 +27,40 @@ impl BackupNotifier {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn add(&self, point: ObservedPoint) {
+    pub(crate) fn add(&self, backup: ObservedBackup) {
         let mut state = self.state();
-        let is_proved = point.manifest.proofs.iter().all(|proof| proof.state == ProofState::Proved);
-        if is_proved && !point.manifest.proofs.is_empty() {
-            crate::health::telemetry::record_complete_backup(point.committed);
+        let is_complete = backup
+            .manifest
+            .source_statuses
+            .iter()
+            .all(|status| status.state == Completeness::Complete);
+        if is_complete && !backup.manifest.source_statuses.is_empty() {
+            crate::health::telemetry::record_complete_backup(backup.committed);
         }
         // Skip partial backups: frequent cluster changes would make a stale export look recent.
-        if is_proved && !point.is_partial {
-            state.proved = state.proved.max(Some(point.committed));
+        if is_complete && !backup.is_partial {
+            state.last_complete = state.last_complete.max(Some(backup.committed));
         }
         match &state.listeners {
-            Some(listeners) => listeners.iter().for_each(|listener| listener.on_point(&point)),
-            None => state.newest = Some(point),
+            Some(listeners) => listeners.iter().for_each(|listener| listener.on_backup(&backup)),
+            None => state.newest = Some(backup),
         }
     }
 
-    /// Registers the guards' listeners. `proved` is the time of the last complete backup, as saved
+    /// Registers the guards' listeners. `last_complete` is the time of the last complete backup, as saved
     /// by an earlier run.
-    pub(crate) fn listen(&self, guards: &[Box<dyn SourceGuard>], proved: Option<LogTime>) {
+    pub(crate) fn listen(&self, guards: &[Box<dyn SourceGuard>], last_complete: Option<LogTime>) {
         let mut state = self.state();
-        state.proved = state.proved.max(proved);
+        state.last_complete = state.last_complete.max(last_complete);
         let listeners: Vec<_> = guards.iter().map(|guard| guard.listener()).collect();
         if let Some(newest) = state.newest.take() {
-            listeners.iter().for_each(|listener| listener.on_point(&newest));
+            listeners.iter().for_each(|listener| listener.on_backup(&newest));
         }
         state.listeners = Some(listeners);
     }
 
     pub(crate) fn last_complete(&self) -> Option<LogTime> {
-        self.state().proved
+        self.state().last_complete
     }
 }
 
@@ -66,20 +70,20 @@ mod tests {
 
     #[test]
     fn findings_of_age_ignore_partial_backups() {
-        let (points, sequence) = (BackupNotifier::default(), proto_types::Sequence::new(1));
+        let (backups, sequence) = (BackupNotifier::default(), proto_types::Sequence::new(1));
         let manifest = Arc::new(bundle::Manifest {
             sequence,
             key_bundle: proto_types::BundleId::ZERO,
             form: bundle::ManifestForm::Full,
             totals: bundle::ManifestTotals::of(&[]),
             items: Vec::new(),
-            proofs: Vec::new(),
+            source_statuses: Vec::new(),
             metadata: Default::default(),
         });
         for (millis, is_partial) in [(1, false), (2, true)] {
             let (committed, manifest) = (LogTime::from_millis(millis), manifest.clone());
-            points.add(ObservedPoint { sequence, committed, manifest, is_partial });
+            backups.add(ObservedBackup { sequence, committed, manifest, is_partial });
         }
-        assert_eq!(points.last_complete(), Some(LogTime::from_millis(1)));
+        assert_eq!(backups.last_complete(), Some(LogTime::from_millis(1)));
     }
 }

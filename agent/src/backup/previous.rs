@@ -6,10 +6,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use backup::keys::pin_store::SeenHead;
+use backup::source::EntryVersion;
+use backup::store::{BackupSelector, FleetBackupStore, read_small};
 use bundle::{BundleExpectation, Keyring, Manifest, OpenedManifest};
-use point::keys::pin_store::SeenHead;
-use point::point_store::{FleetPointStore, PointSelector, read_small};
-use point::source::EntryVersion;
 use proto::fleet_client::FleetClient;
 use proto::v1::{self, ReadPurpose};
 use proto_types::{BundleId, BundleKind, ClusterId, FleetId, KeyFingerprint, Sequence};
@@ -28,14 +28,14 @@ pub(crate) struct BackupHead {
 }
 
 impl BackupHead {
-    pub(crate) fn from_wire(point: &v1::Point) -> Result<Self, BackupError> {
+    pub(crate) fn from_wire(backup: &v1::Point) -> Result<Self, BackupError> {
         let id =
             |bytes: &[u8], what| BundleId::from_slice(bytes).map_err(|_| BackupError::Answer(what));
         Ok(Self {
-            sequence: Sequence::new(point.sequence),
-            manifest: id(&point.manifest_id, "manifest ID for the latest backup")?,
-            key_bundle: id(&point.key_bundle_id, "key bundle ID for the latest backup")?,
-            wraps: id(&point.wraps_id, "wrapped keys ID for the latest backup")?,
+            sequence: Sequence::new(backup.sequence),
+            manifest: id(&backup.manifest_id, "manifest ID for the latest backup")?,
+            key_bundle: id(&backup.key_bundle_id, "key bundle ID for the latest backup")?,
+            wraps: id(&backup.wraps_id, "wrapped keys ID for the latest backup")?,
         })
     }
 }
@@ -93,9 +93,9 @@ impl BundleLoader<'_> {
         if let Some(bytes) = kept {
             return Ok(bytes);
         }
-        let selector = PointSelector::Sequence(head.sequence);
+        let selector = BackupSelector::Sequence(head.sequence);
         let (client, cluster) = (self.client.clone(), self.cluster_name);
-        let store = FleetPointStore::open(client, cluster, selector, ReadPurpose::Restore).await?;
+        let store = FleetBackupStore::open(client, cluster, selector, ReadPurpose::Restore).await?;
         let bytes = read_small(&store, id, kind).await?;
         let path = self.state_dir.bundle(id);
         let copy = bytes.clone();

@@ -9,8 +9,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use backon::{BlockingRetryable, ConstantBuilder};
+use backup::source::EntryVersion;
 use bundle::{Item, ItemKey};
-use point::source::EntryVersion;
 use proto_types::BundleId;
 use sha2::{Digest, Sha256};
 

@@ -2,8 +2,8 @@
 
 use std::sync::OnceLock;
 
-use point::patterns::Patterns;
-use point::source::SourceConfig;
+use backup::patterns::Patterns;
+use backup::source::SourceConfig;
 use serde::Deserialize;
 
 /// Thresholds for the findings `source-mass-deletion` and `source-mass-overwrite`.

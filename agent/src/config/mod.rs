@@ -9,8 +9,8 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use point::closest_match;
-use point::source::SourceTable;
+use backup::closest_match;
+use backup::source::SourceTable;
 use proto::input_file::InputLimit;
 use proto::tls::TlsFiles;
 use proto_types::{Code, INLINE_BYTES_MAX, check_address, check_cluster_name};
@@ -20,9 +20,9 @@ use source_kubernetes::{KubeConnection, SecretLocation};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue, Error};
 
+pub use backup::source::SourceConfig;
 pub use backups::BackupsConfig;
 pub use loss_detection::LossDetectionConfig;
-pub use point::source::SourceConfig;
 
 /// A validated agent configuration.
 #[derive(Debug, Clone)]
@@ -92,10 +92,10 @@ impl Default for UploadConfig {
 /// An error from loading the configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    #[error("cannot read the config file {}: {source}", point::text::escape::path(path))]
+    #[error("cannot read the config file {}: {source}", backup::text::escape::path(path))]
     Read { path: PathBuf, source: std::io::Error },
     /// The file has invalid syntax or structure.
-    #[error("{}:{line}: {problem}", point::text::escape::path(path))]
+    #[error("{}:{line}: {problem}", backup::text::escape::path(path))]
     Syntax {
         path: PathBuf,
         /// Line number, starting at 1.
@@ -104,7 +104,7 @@ pub enum ConfigError {
         problem: String,
     },
     /// One or more values are invalid.
-    #[error("{}: {}", point::text::escape::path(path), problems.join("; "))]
+    #[error("{}: {}", backup::text::escape::path(path), problems.join("; "))]
     Values {
         path: PathBuf,
         /// All problems, each with its key and a fix.

@@ -71,7 +71,7 @@ impl ConfigFile {
         let message = "the agent cannot apply its changed agent.toml, and still uses the previous \
                        configuration";
         let is_rejected = self.is_rejected.load(Ordering::Relaxed);
-        is_rejected.then(|| point::source::findings::raise(&AGENT_CONFIG_REJECTED, "", message))
+        is_rejected.then(|| backup::source::findings::raise(&AGENT_CONFIG_REJECTED, "", message))
     }
 
     /// Waits until a recent edit has been applied or rejected, so that the next backup includes it.
@@ -95,8 +95,9 @@ impl ConfigFile {
     }
 
     fn parse(&self, content: &FileContent) -> Result<Config, String> {
-        let text = std::str::from_utf8(content.as_ref()?)
-            .map_err(|_| format!("{} is not valid UTF-8", point::text::escape::path(&self.path)))?;
+        let text = std::str::from_utf8(content.as_ref()?).map_err(|_| {
+            format!("{} is not valid UTF-8", backup::text::escape::path(&self.path))
+        })?;
         Config::parse(&self.path, text).map_err(|error| error.to_string())
     }
 }

@@ -27,19 +27,19 @@ impl GuardHolds {
         env: &Env,
     ) {
         self.0.retain(|hold, _| wanted.contains(hold));
-        for (point, millis) in wanted {
+        for (backup, millis) in wanted {
             let now = env.clock.elapsed_millis();
-            if self.0.get(&(point, millis)).is_some_and(|due| now < *due) {
+            if self.0.get(&(backup, millis)).is_some_and(|due| now < *due) {
                 continue;
             }
-            let rest = match service.hold(point, env.clock.now().plus_millis(millis)).await {
+            let rest = match service.hold(backup, env.clock.now().plus_millis(millis)).await {
                 Ok(()) => millis / RENEW_PART,
                 Err(error) => {
-                    tracing::warn!(%error, %point, "cannot hold a backup that an automatic restore may need");
+                    tracing::warn!(%error, point = %backup, "cannot hold a backup that an automatic restore may need");
                     if error.is_retryable() { HOLD_RETRY_MILLIS } else { millis / RENEW_PART }
                 }
             };
-            self.0.insert((point, millis), now + rest);
+            self.0.insert((backup, millis), now + rest);
         }
     }
 }

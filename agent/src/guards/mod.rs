@@ -10,7 +10,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use point::source::{ChangeWatchers, GuardContext, GuardHost, SourceConfig, SourceGuard};
+use backup::source::{ChangeWatchers, GuardContext, GuardHost, SourceConfig, SourceGuard};
 use proto::env::Env;
 use proto::v1;
 use proto_types::{Code, FindingKind, LogTime};
@@ -20,7 +20,7 @@ use crate::backup::notifier::BackupNotifier;
 use crate::backup_error::BackupError;
 use crate::config::Config;
 use crate::finding_kinds::{
-    AGENT_CONFIG_REJECTED, AGENT_DISK_FULL, BACKUP_FAILING, BACKUPS_NOT_SCHEDULED, POINTS_TOO_OLD,
+    AGENT_CONFIG_REJECTED, AGENT_DISK_FULL, BACKUP_FAILING, BACKUPS_NOT_SCHEDULED, BACKUPS_TOO_OLD,
 };
 use crate::health::findings;
 use crate::local_api::LocalAgentService;
@@ -30,7 +30,7 @@ use saved_state::{GuardStateFile, SavedGuardState};
 const GUARD_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Findings about the agent itself, which clear when their cause is gone.
 const AGENT_FINDING_KINDS: [&FindingKind; 5] = [
-    &POINTS_TOO_OLD,
+    &BACKUPS_TOO_OLD,
     &BACKUP_FAILING,
     &BACKUPS_NOT_SCHEDULED,
     &AGENT_DISK_FULL,
@@ -49,11 +49,11 @@ type ReportedFindings = BTreeMap<GuardFindingKey, Option<v1::Finding>>;
 pub(crate) async fn run_guards(
     service: &LocalAgentService,
     config: &Config,
-    (followers, points): (&ChangeWatchers, &BackupNotifier),
+    (followers, backups): (&ChangeWatchers, &BackupNotifier),
     env: &Env,
     stop: &CancellationToken,
 ) -> BackupError {
-    match guard_loop(service, config, (followers, points), env, stop).await {
+    match guard_loop(service, config, (followers, backups), env, stop).await {
         Ok(never) => match never {},
         Err(error) => error,
     }
@@ -62,14 +62,14 @@ pub(crate) async fn run_guards(
 async fn guard_loop(
     service: &LocalAgentService,
     config: &Config,
-    (followers, points): (&ChangeWatchers, &BackupNotifier),
+    (followers, backups): (&ChangeWatchers, &BackupNotifier),
     env: &Env,
     stop: &CancellationToken,
 ) -> Result<Infallible, BackupError> {
     let mut notes = GuardStateFile::load(env, &config.state_dir).await;
     let host: Arc<dyn GuardHost> = Arc::new(service.clone());
     let mut guards = start_guards(config, followers, &notes, &host, env, stop).await;
-    points.listen(&guards, notes.known().proved_ms.map(LogTime::from_millis));
+    backups.listen(&guards, notes.known().last_complete_ms.map(LogTime::from_millis));
     // Wait for the session, because the guards' decisions depend on the newest backup.
     while service.cluster().is_none() {
         tokio::time::sleep(GUARD_POLL_INTERVAL).await;
@@ -90,9 +90,9 @@ async fn guard_loop(
         // A reload must not interrupt a restore, or come between a report and its record.
         let mut all: Vec<&mut Box<dyn SourceGuard>> = guards.iter_mut().collect();
         let work = poll_guards_during(&mut all, env, service.delay_reload()).await;
-        let (now, proved) = (env.clock.elapsed_millis(), points.last_complete());
+        let (now, last_complete) = (env.clock.elapsed_millis(), backups.last_complete());
         let found = guards.iter_mut().flat_map(|guard| guard.current_findings(now));
-        let found = found.chain(agent_findings(service, config, env, proved, since));
+        let found = found.chain(agent_findings(service, config, env, last_complete, since));
         let findings: Findings =
             found.map(|found| ((found.kind.clone(), found.subject.clone()), found)).collect();
         let may_stand = |(kind, subject): &GuardFindingKey| {
@@ -122,12 +122,12 @@ async fn guard_loop(
                 .map(|guard| (guard.label(), guard.persistent_state()))
                 .collect(),
             told: reported.keys().cloned().collect(),
-            proved_ms: proved.map(LogTime::as_millis),
+            last_complete_ms: last_complete.map(LogTime::as_millis),
             since_ms: Some(since.as_millis()),
             ..SavedGuardState::default()
         };
         notes.save(env, known).await;
-        let wanted = guards.iter().flat_map(|guard| guard.points_to_hold()).collect();
+        let wanted = guards.iter().flat_map(|guard| guard.backups_to_hold()).collect();
         let mut all: Vec<&mut Box<dyn SourceGuard>> = guards.iter_mut().collect();
         poll_guards_during(&mut all, env, holds.renew(wanted, service, env)).await;
         for place in 0..guards.len() {
@@ -146,13 +146,14 @@ fn agent_findings(
     service: &LocalAgentService,
     config: &Config,
     env: &Env,
-    proved: Option<LogTime>,
+    last_complete: Option<LogTime>,
     since: LogTime,
 ) -> impl Iterator<Item = v1::Finding> {
     // If there has never been a complete backup, measure from the agent's first run.
-    let age = env.clock.now().millis_since(proved.unwrap_or(since));
+    let age = env.clock.now().millis_since(last_complete.unwrap_or(since));
     let is_old = age > config.stale_after_hours.saturating_mul(HOUR_MILLIS);
-    let too_old = is_old.then(|| findings::too_old(config.stale_after_hours, proved.is_some()));
+    let too_old =
+        is_old.then(|| findings::too_old(config.stale_after_hours, last_complete.is_some()));
     let failing = service.failing().map(|code| findings::failing(code.as_str()));
     let unscheduled =
         missing_schedule::finding(config).filter(|_| !service.assignment().has_schedule());
@@ -217,7 +218,7 @@ fn changes(
     };
     let raise = findings.iter().filter(is_new).map(|(_, finding)| finding.clone()).collect();
     let over = reported.keys().filter(|key| !findings.contains_key(*key)).cloned();
-    let clear = over.map(|(kind, subject)| point::source::findings::clear(kind, subject));
+    let clear = over.map(|(kind, subject)| backup::source::findings::clear(kind, subject));
     (raise, clear.collect())
 }
 

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use point::retry_log::RetryLog;
+use backup::retry_log::RetryLog;
 use proto::env::Env;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -27,7 +27,8 @@ pub(super) struct SavedGuardState {
     #[serde(default, skip_serializing)]
     pub(super) key_secrets: BTreeSet<String>,
     /// Commit time of the newest complete backup, in Unix milliseconds.
-    pub(super) proved_ms: Option<u64>,
+    #[serde(rename = "proved_ms")]
+    pub(super) last_complete_ms: Option<u64>,
     /// When an agent first ran the guards from this directory.
     pub(super) since_ms: Option<u64>,
 }
@@ -42,7 +43,7 @@ pub(super) struct GuardStateFile {
 
 impl GuardStateFile {
     pub(super) async fn load(env: &Env, directory: &Path) -> Self {
-        let path = point::files::state_files::versioned_path(directory, FILE, VERSION);
+        let path = backup::files::state_files::versioned_path(directory, FILE, VERSION);
         let file = path.clone();
         let read = env.blocking("read controller watch state", move || std::fs::read(file)).await;
         let known = match read
@@ -89,7 +90,7 @@ impl GuardStateFile {
         }
         let (path, bytes) = (self.path.clone(), serde_json::to_vec(&now).unwrap_or_default());
         let written = env
-            .blocking("save controller watch state", move || point::files::replace(&path, &bytes))
+            .blocking("save controller watch state", move || backup::files::replace(&path, &bytes))
             .await;
         match written {
             Ok(Ok(())) => {
@@ -109,7 +110,7 @@ impl Default for SavedGuardState {
             controllers: BTreeMap::new(),
             told: BTreeSet::new(),
             key_secrets: BTreeSet::new(),
-            proved_ms: None,
+            last_complete_ms: None,
             since_ms: None,
         }
     }
@@ -124,7 +125,7 @@ mod tests {
         let text = r#"{"version":1,"controllers":{"kubernetes/nv":{"point":7,"unwanted":null,"taken_away":false}},
             "told":[["controller-stopped","kubernetes/nv"]],"key_secrets":["kubernetes/nv"]}"#;
         let known: SavedGuardState = serde_json::from_str(text).unwrap();
-        assert_eq!((known.told.len(), known.proved_ms), (1, None));
+        assert_eq!((known.told.len(), known.last_complete_ms), (1, None));
         let path = PathBuf::new();
         let failures = RetryLog::new("notes", Env::system().clock);
         let guards = GuardStateFile { path, known, failures }.guards();

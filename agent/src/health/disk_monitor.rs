@@ -52,7 +52,7 @@ impl AgentDiskMonitor {
         free_bytes_at_failure.map(|_| {
             let message =
                 "the last backup failed and was discarded because the agent's disk is full";
-            point::source::findings::raise(&AGENT_DISK_FULL, "", message)
+            backup::source::findings::raise(&AGENT_DISK_FULL, "", message)
         })
     }
 }

@@ -1,13 +1,13 @@
 //! Builds the findings for backups that keep failing or are overdue, and lists all finding kinds
 //! that an agent can raise.
 
-use point::source::findings::raise;
-use point::source::source_finding_kinds;
+use backup::source::findings::raise;
+use backup::source::source_finding_kinds;
 use proto::v1;
 use proto_types::{FindingKind, count, shared_finding_kinds};
 use sources::KINDS;
 
-use crate::finding_kinds::{self, BACKUP_FAILING, POINTS_TOO_OLD};
+use crate::finding_kinds::{self, BACKUP_FAILING, BACKUPS_TOO_OLD};
 
 /// Returns all tables of finding kinds that an agent can raise.
 pub fn tables() -> impl Iterator<Item = &'static [FindingKind]> {
@@ -33,5 +33,5 @@ pub(crate) fn too_old(hours: u64, was_any: bool) -> v1::Finding {
             format!("the agent has run for more than {hours} without a complete backup")
         }
     };
-    raise(&POINTS_TOO_OLD, "", message)
+    raise(&BACKUPS_TOO_OLD, "", message)
 }

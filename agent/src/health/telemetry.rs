@@ -4,8 +4,8 @@
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use backup::retry_log::RetryLog;
 use metrics::{counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram};
-use point::retry_log::RetryLog;
 use proto::env::Env;
 use proto::metric::{
     BUILD_INFO, CERTIFICATE_EXPIRY, COMMON, MetricKind, PROCESS_METRICS_INTERVAL, as_f64, seconds,
@@ -95,20 +95,27 @@ pub(crate) fn record_complete_backup(committed: LogTime) {
 /// the number that differ from the backup, and the backup that holds the previous state.
 pub(crate) fn controller_restored(
     controller: &str,
-    point: Sequence,
+    backup: Sequence,
     result: Result<(usize, usize, Sequence), Code>,
 ) {
-    let point = point.get();
+    let backup = backup.get();
     match result {
         Ok((objects, unlike, safety)) => {
             counter!(AUTO_RESTORES_TOTAL, "result" => "restored").increment(1);
             let safety = safety.get();
-            tracing::warn!(controller, point, objects, unlike, safety, "controller_restored");
+            tracing::warn!(
+                controller,
+                point = backup,
+                objects,
+                unlike,
+                safety,
+                "controller_restored"
+            );
         }
         Err(code) => {
             counter!(AUTO_RESTORES_TOTAL, "result" => "failed").increment(1);
             // Log only the code, because the message may name objects (invariant K1).
-            tracing::error!(controller, point, %code, "controller_restore_failed");
+            tracing::error!(controller, point = backup, %code, "controller_restore_failed");
         }
     }
 }
@@ -124,28 +131,28 @@ pub(crate) fn backup_ended(
     counter!(BACKUPS_TOTAL, "result" => outcome).increment(1);
     histogram!(BACKUP_SECONDS, &[cluster_label(), ("result", outcome.to_owned())]).record(took);
     match result {
-        Ok(point) => {
+        Ok(backup) => {
             failures.succeeded();
-            counter!(UPLOADED_BYTES_TOTAL).increment(point.added_bytes);
-            let not_proved = point.proofs.iter().filter(|p| p.state() != v1::ProofState::Proved);
-            let not_proved = not_proved.count();
-            if not_proved == 0 && !point.proofs.is_empty() {
-                record_complete_backup(LogTime::from_millis(point.committed_ms));
+            counter!(UPLOADED_BYTES_TOTAL).increment(backup.added_bytes);
+            let incomplete = backup.proofs.iter().filter(|p| p.state() != v1::ProofState::Proved);
+            let incomplete = incomplete.count();
+            if incomplete == 0 && !backup.proofs.is_empty() {
+                record_complete_backup(LogTime::from_millis(backup.committed_ms));
                 for (name, value) in [
                     (GOOD_SECONDS, took),
-                    (GOOD_BYTES, as_f64(point.logical_bytes)),
-                    (GOOD_ADDED, as_f64(point.added_bytes)),
-                    (GOOD_ITEMS, as_f64(point.items)),
+                    (GOOD_BYTES, as_f64(backup.logical_bytes)),
+                    (GOOD_ADDED, as_f64(backup.added_bytes)),
+                    (GOOD_ITEMS, as_f64(backup.items)),
                 ] {
                     gauge!(name, &[cluster_label()]).set(value);
                 }
             }
             tracing::info!(
-                sequence = point.sequence,
-                items = point.items,
-                added_bytes = point.added_bytes,
-                unchanged = point.unchanged,
-                sources_not_proved = not_proved,
+                sequence = backup.sequence,
+                items = backup.items,
+                added_bytes = backup.added_bytes,
+                unchanged = backup.unchanged,
+                sources_not_proved = incomplete,
                 "backup_committed"
             );
         }

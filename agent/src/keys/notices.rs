@@ -86,7 +86,7 @@ impl KeyNotice {
                 "signing.key was missing: the agent recovered it from the latest key bundle"
             }
         };
-        point::source::findings::raise(self.kind(), "", message)
+        backup::source::findings::raise(self.kind(), "", message)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use point::retry_log::{RetryLog, retry_delays};
+use backup::retry_log::{RetryLog, retry_delays};
 use proto::env::Env;
 use proto_types::{AccessHash, Code};
 

@@ -16,10 +16,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use backup::files::{HomeError, load_recovery_public};
+use backup::retry_log::{RetryLog, retry_delays};
+use backup::source::ChangeWatchers;
 use futures::future::BoxFuture;
-use point::files::{HomeError, load_recovery_public};
-use point::retry_log::{RetryLog, retry_delays};
-use point::source::ChangeWatchers;
 use proto::env::{Env, incoming};
 use proto::fleet_client::{FleetClient, RetryPolicy};
 use proto::serving::status_server::StatusServer;
@@ -65,7 +65,7 @@ pub enum AgentError {
     /// The local socket is unusable.
     #[error(transparent)]
     Socket(#[from] SocketError),
-    #[error("the local socket {} stopped serving: {source}", point::text::escape::path(path))]
+    #[error("the local socket {} stopped serving: {source}", backup::text::escape::path(path))]
     Serve { path: PathBuf, source: tonic::transport::Error },
     #[error("cannot serve metrics at {address}: {source}")]
     Metrics { address: std::net::SocketAddr, source: std::io::Error },
@@ -86,7 +86,7 @@ impl AgentError {
         match self {
             Self::Home(error) => error.code(),
             Self::Api(error) => error.code(),
-            Self::Socket(error) => point::files::io_code(&error.source),
+            Self::Socket(error) => backup::files::io_code(&error.source),
             Self::Serve { .. } | Self::Metrics { .. } => Code::LocalIo,
             // The supervisor is expected to restart the agent.
             Self::Registered => Code::Unavailable,
@@ -221,7 +221,7 @@ async fn serve(
     start_status_server(&mut status_server, config, &heartbeat_sender, &env).await?;
     let engine = Engine::new(config.clone(), env.clone(), state_dir, client.clone(), recovery)
         .map_err(AgentError::Fatal)?;
-    let mut watchers = (engine.followers().clone(), engine.points().clone());
+    let mut watchers = (engine.followers().clone(), engine.backups().clone());
     // Replacing a socket that a crash left behind is safe, because the directory is locked.
     let listener = env.net.listen_local(&socket);
     let listener = listener.map_err(|source| SocketError { path: socket.clone(), source })?;
@@ -260,7 +260,7 @@ async fn serve(
             loaded = next;
             let engine = &mut *paused.engine;
             engine.reconfigure(loaded.config.clone(), loaded.client.clone());
-            watchers = (engine.followers().clone(), engine.points().clone());
+            watchers = (engine.followers().clone(), engine.backups().clone());
             current.send_replace(service.reconfigured(engine, &loaded.config));
             config_watcher.iter_mut().for_each(ConfigWatcher::accept);
             // Report the new schedule at once.
@@ -286,7 +286,7 @@ async fn serve(
 async fn run_tasks(
     service: &LocalAgentService,
     loaded: &LoadedConfig,
-    (followers, points): &(ChangeWatchers, Arc<BackupNotifier>),
+    (followers, backups): &(ChangeWatchers, Arc<BackupNotifier>),
     mirror: &StateMirror,
     retry_heartbeat: &Notify,
     env: &Env,
@@ -312,7 +312,7 @@ async fn run_tasks(
         error = Box::pin(scheduled::run(service, config, env)) => error,
         error = Box::pin(requests::run(service, config, env)) => error,
         error = Box::pin(access::run(service, env)) => error,
-        error = Box::pin(guards::run_guards(service, config, (followers, points), env, &stop)) => error,
+        error = Box::pin(guards::run_guards(service, config, (followers, backups), env, &stop)) => error,
         () = loaded.maintain_certificate(mirror, env, &waiting) => return AgentError::Registered,
     })
 }

@@ -5,16 +5,16 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use point::keys::pin_store::KnownHeads;
-use point::point_store::{FleetPointStore, PointSelector, PointStore, SharedStore};
-use point::progress::NoProgress;
-use point::restore::{incomplete_sources, is_empty_backup};
-use point::source::drill::{error_text, is_backup_defect};
-use point::source::{
+use backup::keys::pin_store::KnownHeads;
+use backup::progress::NoProgress;
+use backup::restore::{incomplete_sources, is_empty_backup};
+use backup::source::drill::{error_text, is_backup_defect};
+use backup::source::{
     AgentBackupAccess, GuardHost, ValidationError, ValidationInput, ValidationResult,
 };
-use point::{DecryptionKey, OpenedPoint, inspect};
+use backup::store::{BackupSelector, BackupStore, FleetBackupStore, SharedStore};
+use backup::{DecryptionKey, OpenedBackup, inspect};
+use bytes::Bytes;
 use proto::env::Env;
 use proto::v1::tasks_client::TasksClient;
 use proto::{ApiError, v1};
@@ -43,14 +43,14 @@ pub(crate) async fn run(
     let access = service.access().await;
     let started = env.clock.elapsed_millis();
     let selector = match task.sequence {
-        0 => PointSelector::Newest,
-        sequence => PointSelector::Sequence(Sequence::new(sequence)),
+        0 => BackupSelector::Newest,
+        sequence => BackupSelector::Sequence(Sequence::new(sequence)),
     };
     let (client, purpose) = (service.client().clone(), v1::ReadPurpose::Drill);
-    let store = FleetPointStore::open(client, &config.cluster, selector, purpose).await;
+    let store = FleetBackupStore::open(client, &config.cluster, selector, purpose).await;
     let store = Arc::new(store.map_err(|error| ApiError::new(error.code(), error.to_string()))?);
     let checked = match open(service, access.as_ref(), store.clone(), env).await {
-        Ok(point) => check(&point, config).await,
+        Ok(backup) => check(&backup, config).await,
         Err(error) => Err(error),
     };
     let CheckOutcome { depth, items, error } = match checked {
@@ -62,7 +62,7 @@ pub(crate) async fn run(
         }
         Err(error) => return Err(ApiError::new(error.code, error.message)),
     };
-    let (sequence, manifest) = (store.point().sequence, store.point().manifest);
+    let (sequence, manifest) = (store.backup().sequence, store.backup().manifest);
     let duration_ms = env.clock.elapsed_millis().saturating_sub(started);
     let finished = env.clock.now();
     let result = DrillResult { sequence, manifest, depth, items, duration_ms, finished, error };
@@ -75,11 +75,11 @@ async fn open(
     access: Option<&AgentBackupAccess>,
     store: SharedStore,
     env: &Env,
-) -> Result<OpenedPoint, ValidationError> {
+) -> Result<OpenedBackup, ValidationError> {
     let mut heads = access.map_or_else(KnownHeads::in_memory, |access| access.heads.clone());
     if let Some(access) = access {
         let key = DecryptionKey::Keyring(access.keyring.clone());
-        match OpenedPoint::open(store.clone(), &key, &mut heads, env).await {
+        match OpenedBackup::open(store.clone(), &key, &mut heads, env).await {
             Err(error) if error.code() == Code::WrongKey => {}
             opened => return Ok(opened?),
         }
@@ -89,23 +89,23 @@ async fn open(
     let access = service.access().await.ok_or_else(|| {
         ValidationError::new(Code::KeyMissing, "the agent's cluster key decrypts no backup")
     })?;
-    Ok(OpenedPoint::open(store, &DecryptionKey::Keyring(access.keyring), &mut heads, env).await?)
+    Ok(OpenedBackup::open(store, &DecryptionKey::Keyring(access.keyring), &mut heads, env).await?)
 }
 
 /// Decrypts every item, then validates each source.
-async fn check(point: &OpenedPoint, config: &Config) -> Result<CheckOutcome, ValidationError> {
-    if !point.lost().is_empty() {
-        let message = format!("the data of {} items is lost", point.lost().len());
+async fn check(backup: &OpenedBackup, config: &Config) -> Result<CheckOutcome, ValidationError> {
+    if !backup.lost().is_empty() {
+        let message = format!("the data of {} items is lost", backup.lost().len());
         return Err(ValidationError::new(Code::Damaged, message));
     }
-    inspect::decrypt_all(point, Arc::new(NoProgress)).await?;
-    let manifest = point.manifest();
+    inspect::decrypt_all(backup, Arc::new(NoProgress)).await?;
+    let manifest = backup.manifest();
     let names: BTreeSet<&str> = manifest.items.iter().map(|item| &*item.key.source).collect();
     let (mut depth, mut items) = (DrillDepth::Validate, 0);
     let mut failures: Vec<(Code, &str)> = Vec::new();
     for source in names {
         let settings = config.sources.iter().find(|configured| configured.name == source);
-        let input = ValidationInput { point, source, config: settings, spool: &config.state_dir };
+        let input = ValidationInput { backup, source, config: settings, spool: &config.state_dir };
         match validate(&input).await {
             Ok(reached) => {
                 if reached < DrillDepth::Validate {
@@ -122,15 +122,15 @@ async fn check(point: &OpenedPoint, config: &Config) -> Result<CheckOutcome, Val
         }
     }
     // A restore of an incomplete or empty backup fails too.
-    let incomplete = incomplete_sources(point);
-    failures.extend(incomplete.iter().map(|proof| (Code::Partial, proof.source.as_str())));
+    let incomplete = incomplete_sources(backup);
+    failures.extend(incomplete.iter().map(|status| (Code::Partial, status.source.as_str())));
     let error = match failures.first() {
         Some((code, _)) => {
             let alike = failures.iter().filter(|failure| failure.0 == *code);
             let sources: BTreeSet<&str> = alike.map(|failure| failure.1).collect();
             error_text(*code, &Vec::from_iter(sources))
         }
-        None if is_empty_backup(point, |_| true) => error_text(Code::NothingMatches, &[]),
+        None if is_empty_backup(backup, |_| true) => error_text(Code::NothingMatches, &[]),
         None => String::new(),
     };
     Ok(CheckOutcome { depth, items, error })
@@ -150,11 +150,11 @@ async fn validate(input: &ValidationInput<'_>) -> ValidationResult {
 async fn record(
     service: &LocalAgentService,
     access: Option<&AgentBackupAccess>,
-    store: &FleetPointStore,
+    store: &FleetBackupStore,
     task: u64,
     result: &DrillResult,
 ) -> Result<(), ApiError> {
-    let (client, info) = (service.client(), store.point());
+    let (client, info) = (service.client(), store.backup());
     let key = access.and_then(|access| access.keyring.signing_key().ok());
     let signature = match key.filter(|key| key.public() == *store.claimed_signing_key()) {
         Some(key) => key.sign_drill(info.fleet, info.cluster, result),

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
 
+use backup::source::ChangeWatchers;
 use futures::future::select_all;
-use point::source::ChangeWatchers;
 use proto::env::Env;
 use proto_types::Code;
 use tokio::time::Instant;
@@ -125,13 +125,13 @@ async fn back_up(
     followers: &ChangeWatchers,
 ) -> Result<Option<BTreeSet<String>>, BackupError> {
     match service.back_up_changes().await {
-        Ok(point) => {
+        Ok(backup) => {
             followers.values().for_each(|follower| follower.committed());
             // A disconnected watcher triggers a backup when it reconnects.
-            let failed = failed_sources(&point).filter_map(|source| followers.get(source));
+            let failed = failed_sources(&backup).filter_map(|source| followers.get(source));
             let missing: Vec<_> = failed.filter(|follower| !follower.is_stale()).collect();
             missing.iter().for_each(|follower| follower.requeue());
-            let incomplete = incomplete_sources(&point).map(str::to_owned).collect();
+            let incomplete = incomplete_sources(&backup).map(str::to_owned).collect();
             Ok(missing.is_empty().then_some(incomplete))
         }
         // A newer agent of the cluster is active.

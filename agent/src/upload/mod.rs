@@ -24,7 +24,7 @@ use tonic::transport::Channel;
 
 pub(crate) use limiter::BandwidthLimiter;
 
-use point::retry_log::{RetryLog, retry_delays};
+use backup::retry_log::{RetryLog, retry_delays};
 
 /// Payload size of one message. The protocol allows 1 MiB, but every hop buffers several messages,
 /// and this size fits in the CPU cache. With 1 MiB messages, a measured upload took 25% longer.
@@ -293,7 +293,7 @@ impl UploadStreamState {
 
 fn open(file: &UploadFile) -> Result<File, ApiError> {
     File::open(&file.path).map_err(|error| {
-        let path = point::text::escape::path(&file.path);
+        let path = backup::text::escape::path(&file.path);
         ApiError::new(Code::LocalIo, format!("cannot open the spool file {path}: {error}"))
     })
 }

@@ -162,7 +162,7 @@ impl LargeFileRun<'_> {
     ) -> Result<f64> {
         let (cluster, output) = (name_at(distance), self.directory.join("output"));
         let key = fleet.agent_directory(cluster).join("kek.key");
-        let mut command = fleet.operator_without_cache()?;
+        let mut command = fleet.user_without_cache()?;
         match operation {
             Operation::Restore => {
                 command.args(["restore", cluster, "--kek"]).arg(key).arg("--to").arg(&output)

@@ -47,7 +47,7 @@ pub(super) fn measure(setup: &DistanceSetup<'_>, report: &mut BenchmarkReport) -
 
     let key = fleet.agent_directory(CLUSTER).join("kek.key");
     let cli = |arguments: &[&str]| {
-        let mut command = fleet.operator_without_cache()?;
+        let mut command = fleet.user_without_cache()?;
         command.current_dir(&directory).args(arguments).arg("--kek").arg(&key);
         process::run(&mut command)
     };

@@ -103,7 +103,7 @@ fn sample(fleet: &BenchFleet, clusters: usize) -> Result<[f64; 3]> {
     let users = (0..USERS).map(|number| format!("user-{number}"));
     let users =
         users.map(|user| Ok((fleet.add_viewer(&user)?, user))).collect::<Result<Vec<_>>>()?;
-    let mut init = fleet.operator();
+    let mut init = fleet.user();
     init.args(["access", "init"]);
     for share in fleet.shares() {
         init.arg("--share").arg(share);
@@ -111,7 +111,7 @@ fn sample(fleet: &BenchFleet, clusters: usize) -> Result<[f64; 3]> {
     process::run(&mut init)?;
 
     let access = |arguments: &[&str]| {
-        json(&process::run(fleet.operator().args(["-o", "json", "access"]).args(arguments))?)
+        json(&process::run(fleet.user().args(["-o", "json", "access"]).args(arguments))?)
     };
     let selector = format!("{}={}", agents::LABEL.0, agents::LABEL.1);
     let grant = |users: &[(String, String)]| {

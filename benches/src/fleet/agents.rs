@@ -7,8 +7,8 @@ use agent::backup::{AccessWork, BackupRequest, Engine};
 use agent::config::Config;
 use agent::state_dir::StateDir;
 use anyhow::{Context, Result};
+use backup::progress::NoProgress;
 use futures::{StreamExt, TryStreamExt, stream};
-use point::progress::NoProgress;
 use proto::env::Env;
 use proto::fleet_client::{FleetClient, RetryPolicy};
 use proto::v1;
@@ -36,12 +36,12 @@ pub(super) fn name(number: usize) -> String {
 /// coordinators in a rotated order to spread the load.
 pub(super) async fn enroll(fleet: &BenchFleet, numbers: std::ops::Range<usize>) -> Result<()> {
     print_progress(&format!("enrolling {} clusters", numbers.len()));
-    let operator = fleet.client(fleet.addresses())?;
-    let enrolling = stream::iter(numbers).map(|number| enroll_one(fleet, &operator, number));
+    let user = fleet.client(fleet.addresses())?;
+    let enrolling = stream::iter(numbers).map(|number| enroll_one(fleet, &user, number));
     enrolling.buffer_unordered(CONCURRENT_SETUPS).try_collect().await
 }
 
-async fn enroll_one(fleet: &BenchFleet, operator: &FleetClient, number: usize) -> Result<()> {
+async fn enroll_one(fleet: &BenchFleet, user: &FleetClient, number: usize) -> Result<()> {
     interrupt::check()?;
     let name = name(number);
     let directory = fleet.agent_directory(&name);
@@ -59,7 +59,7 @@ async fn enroll_one(fleet: &BenchFleet, operator: &FleetClient, number: usize) -
         ..Default::default()
     };
     let registered =
-        operator
+        user
             .call("registering a cluster", |channel| {
                 let request = request.clone();
                 async move {
@@ -120,7 +120,7 @@ impl BackupWriter {
     ) -> Result<Self> {
         let BenchAgentParts { config, state_dir, client } = open(fleet, number, first)?;
         let file = fleet.agent_directory(&name(number)).join("source/item");
-        let recovery = point::files::load_recovery_public(&config.recovery_key)?;
+        let recovery = backup::files::load_recovery_public(&config.recovery_key)?;
         let engine = Engine::new(config, Env::system(), state_dir, client.clone(), recovery)?;
         let mut agent = Self { engine, client, file, changes: true };
         agent.write().await?;

@@ -2,8 +2,8 @@
 //! of one changed file.
 
 use anyhow::{Result, ensure};
+use backup::keys::pin_store::KnownHeads;
 use futures::{StreamExt, TryStreamExt, stream};
-use point::keys::pin_store::KnownHeads;
 use proto::v1::fleet_client::FleetClient;
 use proto::v1::{self};
 use proto_types::{ClusterId, SigningPublicKey};
@@ -48,7 +48,7 @@ pub(super) fn measure(
         rustix::fs::sync();
         let shares = fleet.shares().map(|share| format!("--share={}", share.display()));
         let finished = process::run(
-            fleet.operator().args(["-o", "json", "changes", "--since", &since]).args(shares),
+            fleet.user().args(["-o", "json", "changes", "--since", &since]).args(shares),
         )?;
         let view = json(&finished)?;
         let groups = view["groups"].as_array().into_iter().flatten();
@@ -75,8 +75,7 @@ fn measure_find(fleet: &BenchFleet, clusters: usize, report: &mut BenchmarkRepor
     for run in 1..=RUNS {
         print_progress(&format!("find in {clusters} clusters, run {run} of {RUNS}"));
         let shares = fleet.shares().map(|share| format!("--share={}", share.display()));
-        let finished =
-            process::run(fleet.operator().args(["-o", "json", "find", "*"]).args(shares))?;
+        let finished = process::run(fleet.user().args(["-o", "json", "find", "*"]).args(shares))?;
         let view = json(&finished)?;
         let searched = view["clusters"].as_array().into_iter().flatten();
         let found = searched.filter(|it| it["points"] == RUNS + 1 && it["matches"] != 0).count();

@@ -121,7 +121,7 @@ fn sample(
         );
         std::fs::write(policy_file, policy)?;
         let began = Instant::now();
-        process::run(fleet.operator().args(["policy", "apply"]).arg(policy_file))?;
+        process::run(fleet.user().args(["policy", "apply"]).arg(policy_file))?;
         process::until("all agents to apply the policy", DEADLINE, || {
             process::pause(LIST_INTERVAL)?;
             Ok((runtime.block_on(count_applied(&client))? == clusters).then_some(()))
@@ -129,12 +129,12 @@ fn sample(
         applied.push(began.elapsed().as_secs_f64());
 
         let backup = ["--output", "json", "backup", "now", "-l", &format!("{key}={value}")];
-        let backup = process::run(fleet.operator().args(backup))?;
+        let backup = process::run(fleet.user().args(backup))?;
         let succeeded = json(&backup)?["succeeded"].take();
         ensure!(succeeded == clusters, "{succeeded} of {clusters} backups succeeded");
         backups.push(backup.wall.as_secs_f64());
 
-        statuses.push(process::run(fleet.operator().arg("status"))?.wall.as_secs_f64());
+        statuses.push(process::run(fleet.user().arg("status"))?.wall.as_secs_f64());
     }
     let resident_kib = u32::try_from(fleet.peak_resident_bytes()? >> 10)?;
     Ok([applied, backups, statuses, vec![f64::from(resident_kib) / 1024.0]])

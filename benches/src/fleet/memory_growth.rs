@@ -49,7 +49,7 @@ pub(crate) fn measure(
     // The policy needs no approval while the fleet has no clusters.
     let policy_file = directory.join("policy.yaml");
     std::fs::write(&policy_file, POLICY)?;
-    process::run(fleet.operator().args(["policy", "apply"]).arg(policy_file))?;
+    process::run(fleet.user().args(["policy", "apply"]).arg(policy_file))?;
     runtime.block_on(agents::enroll(&fleet, 0..AGENTS))?;
     let mut writers = Vec::new();
     for number in 0..AGENTS {
@@ -114,7 +114,7 @@ async fn back_up(writers: Vec<BackupWriter>) -> Result<Vec<BackupWriter>> {
 /// Returns the number of backups of the first cluster, and of bundles on each coordinator.
 fn count_stored(fleet: &BenchFleet) -> Result<(u64, Vec<u64>)> {
     let query = |words: &[&str]| -> Result<Value> {
-        json(&process::run(fleet.operator().args(["--output", "json"]).args(words))?)
+        json(&process::run(fleet.user().args(["--output", "json"]).args(words))?)
     };
     let policy = query(&["policy", "show", "--cluster", &agents::name(0)])?;
     let backups = policy.pointer("/cluster/points").and_then(Value::as_u64);

@@ -4,10 +4,10 @@
 
 mod access;
 mod agents;
+mod backups;
 mod changes;
 mod management;
 pub(crate) mod memory_growth;
-mod points;
 mod puts;
 mod rates;
 mod restart;
@@ -34,7 +34,7 @@ use crate::strongroom::{BenchFleet, StrongroomBinary};
 /// Number of clusters in the fleet, and of agents in the concurrent benchmarks.
 const CLUSTER_COUNT: usize = 64;
 /// Number of backups in the size benchmarks. The 10x run uses ten times as many.
-const POINTS: usize = 100_000;
+const BACKUPS: usize = 100_000;
 
 /// Measures and reports commits per second.
 pub(crate) fn measure_rates(
@@ -65,17 +65,17 @@ pub(crate) fn measure_sizes(
     }
     transfer::measure(&runtime, &mut fleet, report)?;
     for size in [snapshot_save::STANDARD, snapshot_save::TENFOLD] {
-        if size.points > POINTS && !tenfold {
+        if size.backups > BACKUPS && !tenfold {
             continue;
         }
-        print_progress(&format!("loading {} backups", size.points));
+        print_progress(&format!("loading {} backups", size.backups));
         let began = Instant::now();
-        if size.points > POINTS {
+        if size.backups > BACKUPS {
             // Opening an agent's connections requires a runtime, even if they are not used.
             let _entered = runtime.enter();
-            synthetic_state::grow(&mut fleet, size.points, &directory)?;
+            synthetic_state::grow(&mut fleet, size.backups, &directory)?;
         } else {
-            runtime.block_on(points::load(&fleet, size.points))?;
+            runtime.block_on(backups::load(&fleet, size.backups))?;
         }
         print_progress(&format!("loaded in {:.1} s", began.elapsed().as_secs_f64()));
         snapshot_save::measure(&runtime, &mut fleet, etcd.as_ref(), &directory, size, report)?;
@@ -83,7 +83,7 @@ pub(crate) fn measure_sizes(
         let resident = fleet.peak_resident_bytes()?;
         print_progress(&format!(
             "{} backups: coordinator memory is {}",
-            size.points,
+            size.backups,
             ByteCount::new(resident)
         ));
     }

@@ -26,7 +26,11 @@ pub(super) fn measure(
 ) -> Result<()> {
     let mut runs = RunSamples { ours: Vec::new(), peer: vec![LIMIT_S] };
     for run in 0..RUNS {
-        print_progress(&format!("restart with {} backups, run {} of {RUNS}", size.points, run + 1));
+        print_progress(&format!(
+            "restart with {} backups, run {} of {RUNS}",
+            size.backups,
+            run + 1
+        ));
         fleet.wait_healthy()?;
         let node = (fleet.leader()? + 1) % NODES;
         fleet.stop_node(node)?;

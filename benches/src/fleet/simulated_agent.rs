@@ -19,7 +19,7 @@ use proto_types::env::{Clock, SystemClock};
 use tokio::sync::watch;
 
 use super::agents::BackupWriter;
-use super::points::UnchangedPointWriter;
+use super::backups::UnchangedBackupWriter;
 use crate::strongroom::BenchFleet;
 
 pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
@@ -34,14 +34,14 @@ pub(super) fn version() -> v1::AgentVersion {
 
 /// An agent with an open session and one backup.
 pub(super) struct SimulatedAgent {
-    writer: UnchangedPointWriter,
+    writer: UnchangedBackupWriter,
 }
 
 impl SimulatedAgent {
     /// Makes the cluster's first backup with the real backup engine, and takes over its session.
     pub(super) async fn start(fleet: &BenchFleet, number: usize) -> Result<Self> {
         drop(BackupWriter::start(fleet, number, None).await?);
-        Ok(Self { writer: UnchangedPointWriter::start(fleet, number, None).await? })
+        Ok(Self { writer: UnchangedBackupWriter::start(fleet, number, None).await? })
     }
 
     /// Sends heartbeats, the first after `delay`, and runs backup tasks until a call fails.

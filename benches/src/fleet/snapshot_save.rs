@@ -10,10 +10,10 @@ use serde_json::Value;
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
-use super::points::UnchangedPointWriter;
+use super::backups::UnchangedBackupWriter;
 use super::puts::EtcdPutWriter;
 use super::rates::DurableWriter;
-use super::{CLUSTER_COUNT, POINTS};
+use super::{BACKUPS, CLUSTER_COUNT};
 use crate::backups::bytes;
 use crate::etcd::{self, EtcdBinaries, EtcdCluster};
 use crate::process::{self, CommandResult, interrupt};
@@ -42,7 +42,7 @@ const BOUNDS: [(&str, f64); 9] = [
 /// A benchmark size: the number of backups and the figures to report for it.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct BenchmarkSize {
-    pub(super) points: usize,
+    pub(super) backups: usize,
     save: Figure,
     pause: Figure,
     gap: Figure,
@@ -95,10 +95,10 @@ const RESTART: Figure = Figure {
 
 /// The standard size of 100,000 backups.
 pub(super) const STANDARD: BenchmarkSize =
-    BenchmarkSize { points: POINTS, save: SAVE, pause: PAUSE, gap: GAP, restart: RESTART };
+    BenchmarkSize { backups: BACKUPS, save: SAVE, pause: PAUSE, gap: GAP, restart: RESTART };
 /// Ten times the standard size, without targets.
 pub(super) const TENFOLD: BenchmarkSize = BenchmarkSize {
-    points: POINTS * 10,
+    backups: BACKUPS * 10,
     save: Figure { name: "tenfold_snapshot_save", target: None, ..SAVE },
     pause: Figure { name: "tenfold_snapshot_apply_pause", target: None, ..PAUSE },
     gap: Figure { name: "tenfold_snapshot_longest_wait_of_a_writer", ..GAP },
@@ -119,15 +119,15 @@ pub(super) fn measure(
     let (state_bytes, audit_bytes) = saved_bytes(&save(fleet, &out)?)?;
     print_progress(&format!(
         "{} backups use {state_bytes} bytes of state and {audit_bytes} bytes of audit log",
-        size.points
+        size.backups
     ));
     let content_bytes = state_bytes + audit_bytes;
     // Use a new, empty etcd cluster.
-    let place = directory.join(format!("etcd-{}", size.points));
+    let place = directory.join(format!("etcd-{}", size.backups));
     let mut peer = etcd.map(|etcd| etcd.start(&place)).transpose()?;
     if let Some(peer) = &mut peer {
         print_progress("loading the same amount of data into etcd");
-        runtime.block_on(fill(peer, size.points, content_bytes))?;
+        runtime.block_on(fill(peer, size.backups, content_bytes))?;
         peer.wait_healthy()?;
     }
     let rate = |finished: &CommandResult| bytes(content_bytes) / 1e6 / finished.wall.as_secs_f64();
@@ -135,7 +135,7 @@ pub(super) fn measure(
         (RunSamples::default(), RunSamples::default(), RunSamples::default());
     pauses.peer.push(PAUSE_LIMIT_MS);
     for run in 0..RUNS {
-        print_progress(&format!("snapshot of {} backups, run {} of {RUNS}", size.points, run + 1));
+        print_progress(&format!("snapshot of {} backups, run {} of {RUNS}", size.backups, run + 1));
         rustix::fs::sync();
         saves.ours.push(rate(&save(fleet, &out)?));
         if let Some(peer) = &peer {
@@ -150,7 +150,7 @@ pub(super) fn measure(
         }
         let leads = fleet.leader()?;
         let leader = fleet.addresses().swap_remove(leads);
-        let mut writer = runtime.block_on(UnchangedPointWriter::start(fleet, 0, Some(&leader)))?;
+        let mut writer = runtime.block_on(UnchangedBackupWriter::start(fleet, 0, Some(&leader)))?;
         let before = slow_batch_counts(fleet, leads)?;
         let (while_saving, took) = gap(runtime, &mut writer, || save(fleet, &out))?;
         gaps.ours.push(while_saving);
@@ -183,7 +183,7 @@ fn save(fleet: &BenchFleet, out: &Path) -> Result<CommandResult> {
 
 /// Runs `snapshot save`.
 pub(super) fn save_to(fleet: &BenchFleet, out: &Path) -> Result<CommandResult> {
-    let mut command = fleet.operator();
+    let mut command = fleet.user();
     command.args(["--output", "json", "snapshot", "save"]).arg(out);
     process::run(&mut command)
 }
@@ -201,7 +201,7 @@ fn saved_bytes(finished: &CommandResult) -> Result<(u64, u64)> {
 /// Returns the writer's longest wait in milliseconds while `work` runs, and the duration of `work`.
 fn gap<T>(
     runtime: &Runtime,
-    writer: &mut UnchangedPointWriter,
+    writer: &mut UnchangedBackupWriter,
     work: impl FnOnce() -> Result<T> + Send,
 ) -> Result<(f64, Duration)> {
     let over = AtomicBool::new(false);

@@ -14,10 +14,10 @@ use std::sync::Arc;
 use anyhow::{Context, Result, bail};
 use coordinator::snapshot_file::{self, SnapshotInspection};
 use coordinator_core::{
-    Actor, AuditSegment, AuditSender, Command, CommitContent, CommitPoint, Event, LogContext,
+    Actor, AuditSegment, AuditSender, Command, CommitBackup, CommitContent, Event, LogContext,
     Outcome, Request, State, Voters, apply, codec,
 };
-use proto_types::{ClusterId, LogIndex, NodeId, PointStatement};
+use proto_types::{BackupStatement, ClusterId, LogIndex, NodeId};
 use storage::audit::AuditFiles;
 use storage::data_dir::DataDir;
 use storage::disk::RealDisk;
@@ -34,11 +34,11 @@ use crate::strongroom::{BenchFleet, NODES};
 /// Index offset that exceeds any growth of the log since the snapshot was saved.
 const INDEXES_AHEAD: u64 = 100_000;
 
-/// Grows the state to `points` backups, spread evenly over all clusters. Restarts the coordinators.
-pub(super) fn grow(fleet: &mut BenchFleet, points: usize, directory: &Path) -> Result<()> {
+/// Grows the state to `backups` backups, spread evenly over all clusters. Restarts the coordinators.
+pub(super) fn grow(fleet: &mut BenchFleet, backups: usize, directory: &Path) -> Result<()> {
     let SnapshotInspection { summary, mut state } = stop_and_read_state(fleet, directory)?;
     let mut index = summary.meta.index + INDEXES_AHEAD;
-    let segments = commit_unchanged_points(fleet, &mut state, points, &mut index)?;
+    let segments = commit_unchanged_backups(fleet, &mut state, backups, &mut index)?;
     install_state(fleet, &state, &segments, &summary.meta, index)
 }
 
@@ -92,12 +92,12 @@ pub(super) fn install_state(
     fleet.wait_healthy()
 }
 
-/// Commits unchanged backups until there are `points` of them. Returns the audit log segments that
+/// Commits unchanged backups until there are `backups` of them. Returns the audit log segments that
 /// were closed.
-fn commit_unchanged_points(
+fn commit_unchanged_backups(
     fleet: &BenchFleet,
     state: &mut State,
-    points: usize,
+    backups: usize,
     index: &mut u64,
 ) -> Result<Vec<Arc<AuditSegment>>> {
     let id = state.fleet().context("the snapshot has no fleet")?.id;
@@ -110,7 +110,7 @@ fn commit_unchanged_points(
         let name = agents::name(number);
         let cluster = state.clusters().find(|cluster| cluster.name == name);
         let cluster: ClusterId = cluster.with_context(|| format!("cluster {name} not found"))?.id;
-        while state.points(&cluster).count() < points / CLUSTER_COUNT + 1 {
+        while state.backups(&cluster).count() < backups / CLUSTER_COUNT + 1 {
             // Counting is slow, so commit 1,000 between counts.
             for _ in 0..1000 {
                 let command = statement(state, id, cluster, &opened.state_dir)?;
@@ -122,7 +122,7 @@ fn commit_unchanged_points(
                         certificate: Some([7; 32]),
                         via: NodeId::new(1),
                     }),
-                    command: Command::CommitPoint(Box::new(command)),
+                    command: Command::CommitBackup(Box::new(command)),
                 };
                 *index += 1;
                 let log = LogContext { index: LogIndex::new(*index), voters: &voters };
@@ -146,10 +146,10 @@ fn statement(
     fleet: proto_types::FleetId,
     cluster: ClusterId,
     state_dir: &agent::state_dir::StateDir,
-) -> Result<CommitPoint> {
+) -> Result<CommitBackup> {
     let row = state.cluster(&cluster).context("cluster not found")?;
-    let head = state.newest_point(&cluster).context("the cluster has no backup")?;
-    let statement = PointStatement {
+    let head = state.newest_backup(&cluster).context("the cluster has no backup")?;
+    let statement = BackupStatement {
         fleet,
         cluster,
         lineage: row.lineage,
@@ -159,7 +159,7 @@ fn statement(
         manifest: head.manifest,
         key_bundle: head.key_bundle,
     };
-    Ok(CommitPoint {
+    Ok(CommitBackup {
         origin: None,
         cluster,
         epoch: statement.epoch,
@@ -170,7 +170,7 @@ fn statement(
         content: CommitContent::Unchanged {
             signature: state_dir.signing_key().sign_statement(&statement),
         },
-        proofs: head.proofs.clone(),
+        source_statuses: head.source_statuses.clone(),
         items: head.items,
         logical_bytes: head.logical_bytes,
     })

@@ -8,7 +8,7 @@ use proto::v1;
 use proto_types::Code;
 use tokio::runtime::Runtime;
 
-use super::points::UnchangedPointWriter;
+use super::backups::UnchangedBackupWriter;
 use crate::process::interrupt;
 use crate::progress::print_progress;
 use crate::report::figure::{BenchmarkReport, BetterDirection, Figure, RunSamples};
@@ -56,7 +56,7 @@ async fn measure_one_transfer(fleet: &BenchFleet, leader: usize) -> Result<Durat
     let addresses = fleet.addresses();
     let next = (leader + 1) % NODES;
     let third = addresses[(leader + 2) % NODES].clone();
-    let mut writer = UnchangedPointWriter::start(fleet, 0, Some(&third)).await?;
+    let mut writer = UnchangedBackupWriter::start(fleet, 0, Some(&third)).await?;
     let over = AtomicBool::new(false);
     let is_over = || over.load(Ordering::Relaxed);
     let writing = writer.longest_gap(&is_over);
@@ -73,12 +73,12 @@ async fn measure_one_transfer(fleet: &BenchFleet, leader: usize) -> Result<Durat
 }
 
 async fn transfer(fleet: &BenchFleet, to: u64) -> Result<()> {
-    let operator = fleet.client(fleet.addresses())?;
+    let user = fleet.client(fleet.addresses())?;
     let request = v1::TransferLeaderRequest { node_id: to, ..Default::default() };
     let started = Instant::now();
     loop {
         let moved =
-            operator
+            user
                 .call("transferring leadership", |channel| {
                     let request = request.clone();
                     async move {

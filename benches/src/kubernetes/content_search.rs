@@ -44,7 +44,7 @@ pub(crate) fn measure(
     agents.into_iter().try_for_each(|agent| agent.stop(&mut MemoryPeaks::default()))?;
     let mut samples = RunSamples { ours: Vec::new(), peer: vec![LIMIT_SECONDS] };
     for _ in 0..3 {
-        let mut find = fleet.operator();
+        let mut find = fleet.user();
         find.args(["-o", "json", "find", "--content", "object-01234"]);
         let finished =
             process::run(find.args(fleet.shares().map(|it| format!("--share={}", it.display()))))?;

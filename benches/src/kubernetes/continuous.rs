@@ -48,7 +48,7 @@ pub(crate) fn measure(
 
         let cluster = format!("watching-{size}");
         let agent = fleet.enroll_with(&cluster, &source(&server, true))?;
-        fleet.wait_for_point(&agent)?;
+        fleet.wait_for_backup(&agent)?;
         process::pause(Duration::from_secs(10))?;
         print_progress(&format!("{CHANGES} changes among {size} objects"));
         let (before, began, mut changed) = (usage(&agent)?, Instant::now(), HashMap::new());
@@ -95,7 +95,7 @@ fn delays(
     changed: &HashMap<String, jiff::Timestamp>,
 ) -> Result<Vec<f64>> {
     let run = |arguments: &[&str]| {
-        json(&process::run(fleet.operator().args(["-o", "json"]).args(arguments))?)
+        json(&process::run(fleet.user().args(["-o", "json"]).args(arguments))?)
     };
     let backups = run(&["backup", "list", cluster])?;
     let key = fleet.agent_directory(cluster).join("kek.key");

@@ -126,7 +126,7 @@ pub(crate) fn measure(
     let listed = peak(&lister)?;
     lister.stop(&mut memory)?;
     let follower = fleet.enroll_with("kube-many-followed", &source(true))?;
-    fleet.wait_for_point(&follower)?;
+    fleet.wait_for_backup(&follower)?;
     let followed = peak(&follower)?;
     follower.stop(&mut memory)?;
     fleet.stop(&mut memory)?;
@@ -168,7 +168,7 @@ pub(crate) fn measure_ui(
         print_progress(&format!("creating {} objects", numbers.len()));
         load.make(numbers)?;
         fleet.backup(&agent)?;
-        let newest = process::run(fleet.operator().args(["-o", "json", "backup", "show", "big"]))?;
+        let newest = process::run(fleet.user().args(["-o", "json", "backup", "show", "big"]))?;
         let backup = format!("/backups/big@{}", crate::strongroom::json(&newest)?["sequence"]);
         let item = "item=kubernetes/core/ConfigMap/load/object-05000";
         let pages: [(&str, &str, &str); 5] = [
@@ -200,7 +200,7 @@ fn measure_open(fleet: &BenchFleet, cluster: &str, report: &mut BenchmarkReport)
     ] {
         let mut samples = RunSamples::default();
         for _ in 0..RUNS {
-            let mut open = fleet.operator();
+            let mut open = fleet.user();
             open.args(["open", cluster]).args(&key).arg("--").arg(&kubectl);
             samples.ours.push(process::run(open.args(arguments.split(' ')))?.wall.as_secs_f64());
             samples.peer.push(1.0);
@@ -218,7 +218,7 @@ fn measure_idle(
     agent: &AgentProcess,
     server: &BenchApiServer,
 ) -> Result<(Vec<f64>, Vec<f64>)> {
-    fleet.wait_for_point(agent)?;
+    fleet.wait_for_backup(agent)?;
     // Let the activity after the first backup subside.
     process::pause(Duration::from_secs(10))?;
     let (lists, cpu) = (server.lists(), agent.cpu()?);

@@ -71,7 +71,7 @@ pub(crate) fn measure(
 
     let mut restores = RunSamples::default();
     let restore = |backup: &str| {
-        let (mut command, to) = (fleet.operator(), tempfile::tempdir_in(&directory)?);
+        let (mut command, to) = (fleet.user(), tempfile::tempdir_in(&directory)?);
         command.args(["restore", backup, "-n", NAMESPACE, "--to"]).arg(to.path().join("to"));
         let finished =
             process::run(command.arg("--kek").arg(fleet.agent_directory("month").join("kek.key")))?;

@@ -18,7 +18,7 @@ use hpke::{Kem, Serializable};
 use proto_types::access::{AccessEntry, AccessError, Acknowledgement, SignedEntry};
 use proto_types::env::Random;
 use proto_types::{
-    ClusterId, DrillResult, FleetId, PointStatement, SigningPublicKey, header_signing_input,
+    BackupStatement, ClusterId, DrillResult, FleetId, SigningPublicKey, header_signing_input,
 };
 use subtle::ConstantTimeEq;
 use zeroize::{Zeroize, Zeroizing};
@@ -111,7 +111,7 @@ impl SigningKey {
         SigningPublicKey::from_bytes(self.0.verifying_key().to_bytes())
     }
     /// Signs a statement that a backup equals its predecessor.
-    pub fn sign_statement(&self, statement: &PointStatement) -> [u8; 64] {
+    pub fn sign_statement(&self, statement: &BackupStatement) -> [u8; 64] {
         self.0.sign(&statement.signing_input()).to_bytes()
     }
     /// Signs the result of a drill of the cluster.

@@ -57,7 +57,7 @@ pub fn merge(
         form: ManifestForm::Full,
         items,
         totals: delta.totals,
-        proofs: delta.proofs,
+        source_statuses: delta.source_statuses,
         metadata,
     })
 }
@@ -70,29 +70,29 @@ pub fn merge(
 pub fn delta(
     base_id: BundleId,
     base: &Manifest,
-    point: &Manifest,
+    backup: &Manifest,
 ) -> Result<Manifest, ManifestError> {
     require_full(base)?;
-    require_full(point)?;
+    require_full(backup)?;
     let (mut removed, mut items) = (Vec::new(), Vec::new());
-    for pair in pairs(&base.items, &point.items) {
+    for pair in pairs(&base.items, &backup.items) {
         match pair {
             (Some(old), None) => removed.push(old.key.clone()),
             (old, Some(new)) if old != Some(new) => items.push(new.clone()),
             _ => {}
         }
     }
-    let mut metadata = point.metadata.clone();
+    let mut metadata = backup.metadata.clone();
     metadata.retain(|source, value| base.metadata.get(source) != Some(value));
-    let dropped = base.metadata.keys().filter(|source| !point.metadata.contains_key(*source));
+    let dropped = base.metadata.keys().filter(|source| !backup.metadata.contains_key(*source));
     metadata.extend(dropped.map(|source| (source.clone(), Vec::new())));
     Ok(Manifest {
-        sequence: point.sequence,
-        key_bundle: point.key_bundle,
+        sequence: backup.sequence,
+        key_bundle: backup.key_bundle,
         form: ManifestForm::Delta { base: base_id, removed },
         items,
-        totals: point.totals,
-        proofs: point.proofs.clone(),
+        totals: backup.totals,
+        source_statuses: backup.source_statuses.clone(),
         metadata,
     })
 }

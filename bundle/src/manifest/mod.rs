@@ -33,7 +33,7 @@ pub struct Manifest {
     /// Totals of the whole backup, even in a delta.
     pub totals: ManifestTotals,
     /// The status of each source, sorted by source.
-    pub proofs: Vec<Proof>,
+    pub source_statuses: Vec<SourceStatus>,
     /// Full: the metadata of every source that has any. Delta: only the entries that differ from the base, where
     /// an empty value removes the entry.
     pub metadata: SourceMetadata,
@@ -104,20 +104,20 @@ impl ManifestTotals {
 
 /// The backup status of one source.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Proof {
+pub struct SourceStatus {
     /// The source's label.
     pub source: String,
     /// The source's status.
-    pub state: ProofState,
+    pub state: Completeness,
 }
 
 /// Whether a source was read fully and passed its checks.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum ProofState {
+pub enum Completeness {
     /// The source is complete.
-    Proved,
+    Complete,
     /// The source is incomplete, for the given reason.
-    Unproved(String),
+    Incomplete(String),
     /// The source failed, for the given reason.
     Failed(String),
 }
@@ -391,7 +391,7 @@ impl Manifest {
                 return Err(ManifestError::Item { index, what });
             }
         }
-        if !self.proofs.is_sorted_by(|a, b| a.source < b.source) {
+        if !self.source_statuses.is_sorted_by(|a, b| a.source < b.source) {
             return Err(ManifestError::Field { what: "its source statuses are out of order" });
         }
         match self.form {

@@ -13,8 +13,8 @@ use proto_types::{BundleId, DekId, Sequence};
 use crate::ManifestError;
 use crate::blob::BlobId;
 use crate::manifest::{
-    BlobLocation, FileTime, Item, ItemKey, ItemKind, Manifest, ManifestForm, ManifestTotals, Piece,
-    Proof, ProofState, Xattr,
+    BlobLocation, Completeness, FileTime, Item, ItemKey, ItemKind, Manifest, ManifestForm,
+    ManifestTotals, Piece, SourceStatus, Xattr,
 };
 
 /// Maximum size of one message. It is enough for a 4 TiB item in 1 MiB blobs.
@@ -35,7 +35,7 @@ struct HeadWire {
     #[prost(string, repeated, tag = "6")]
     sources: Vec<String>,
     #[prost(message, repeated, tag = "7")]
-    proofs: Vec<ProofWire>,
+    source_statuses: Vec<SourceStatusWire>,
     #[prost(uint64, tag = "8")]
     total_items: u64,
     #[prost(uint64, tag = "9")]
@@ -51,7 +51,7 @@ struct HeadWire {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct ProofWire {
+struct SourceStatusWire {
     #[prost(string, tag = "1")]
     source: String,
     /// 1 is complete, 2 is incomplete, and 3 is failed.
@@ -166,7 +166,7 @@ impl<'a, I: Iterator<Item = &'a Item> + Clone> ManifestWriter<'a, I> {
             bundles: bundles.list.iter().map(|id| id.as_bytes().to_vec()).collect(),
             deks: deks.list.iter().map(|id| id.as_bytes().to_vec()).collect(),
             sources: sources.list.iter().map(|source| (*source).to_owned()).collect(),
-            proofs: manifest.proofs.iter().map(proof_to_wire).collect(),
+            source_statuses: manifest.source_statuses.iter().map(source_status_to_wire).collect(),
             total_items: manifest.totals.items,
             total_files: manifest.totals.files,
             total_bytes: manifest.totals.bytes,
@@ -364,7 +364,11 @@ impl ManifestHead {
         } else {
             ManifestForm::Delta { base: bundle(&wire.base)?, removed: Vec::new() }
         };
-        let proofs = wire.proofs.into_iter().map(proof_from_wire).collect::<Result<_, _>>()?;
+        let source_statuses = wire
+            .source_statuses
+            .into_iter()
+            .map(source_status_from_wire)
+            .collect::<Result<_, _>>()?;
         let totals = ManifestTotals {
             items: wire.total_items,
             files: wire.total_files,
@@ -376,7 +380,7 @@ impl ManifestHead {
             form,
             items: Vec::new(),
             totals,
-            proofs,
+            source_statuses,
             metadata: wire.metadata,
         };
         Ok(Self {
@@ -457,23 +461,23 @@ impl ManifestHead {
     }
 }
 
-fn proof_to_wire(proof: &Proof) -> ProofWire {
-    let (state, why) = match &proof.state {
-        ProofState::Proved => (1, ""),
-        ProofState::Unproved(why) => (2, why.as_str()),
-        ProofState::Failed(why) => (3, why.as_str()),
+fn source_status_to_wire(status: &SourceStatus) -> SourceStatusWire {
+    let (state, why) = match &status.state {
+        Completeness::Complete => (1, ""),
+        Completeness::Incomplete(why) => (2, why.as_str()),
+        Completeness::Failed(why) => (3, why.as_str()),
     };
-    ProofWire { source: proof.source.clone(), state, why: why.to_owned() }
+    SourceStatusWire { source: status.source.clone(), state, why: why.to_owned() }
 }
 
-fn proof_from_wire(wire: ProofWire) -> Result<Proof, ManifestError> {
+fn source_status_from_wire(wire: SourceStatusWire) -> Result<SourceStatus, ManifestError> {
     let state = match wire.state {
-        1 => ProofState::Proved,
-        2 => ProofState::Unproved(wire.why),
-        3 => ProofState::Failed(wire.why),
+        1 => Completeness::Complete,
+        2 => Completeness::Incomplete(wire.why),
+        3 => Completeness::Failed(wire.why),
         _ => return Err(invalid_manifest("a source has no status")),
     };
-    Ok(Proof { source: wire.source, state })
+    Ok(SourceStatus { source: wire.source, state })
 }
 
 /// A message and the bytes that follow it.

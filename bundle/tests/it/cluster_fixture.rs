@@ -4,10 +4,10 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bundle::{
-    BlobId, BlobLocation, BundleExpectation, BundleIdentity, ConfigEncryptor, ContentKey, Encoding,
-    EncryptedBundle, FileTime, Item, ItemKey, ItemKind, Kek, KeyBundleSecrets, Keyring, Manifest,
-    ManifestForm, ManifestTotals, Piece, Proof, ProofState, RecoverySecret, SigningKey, Xattr,
-    encrypt_key_bundle, encrypt_manifest, encrypt_wraps,
+    BlobId, BlobLocation, BundleExpectation, BundleIdentity, Completeness, ConfigEncryptor,
+    ContentKey, Encoding, EncryptedBundle, FileTime, Item, ItemKey, ItemKind, Kek,
+    KeyBundleSecrets, Keyring, Manifest, ManifestForm, ManifestTotals, Piece, RecoverySecret,
+    SigningKey, SourceStatus, Xattr, encrypt_key_bundle, encrypt_manifest, encrypt_wraps,
 };
 use ed25519_dalek::Signer;
 use proto_types::env::Random;
@@ -156,7 +156,10 @@ impl ClusterFixture {
             form: ManifestForm::Full,
             totals: ManifestTotals::of(&items),
             items,
-            proofs: vec![Proof { source: "files".into(), state: ProofState::Proved }],
+            source_statuses: vec![SourceStatus {
+                source: "files".into(),
+                state: Completeness::Complete,
+            }],
             metadata: Default::default(),
         };
         let (full_bundle, full_file) =
@@ -170,9 +173,15 @@ impl ClusterFixture {
         second.items[1].size = 1;
         second.items.insert(0, item("added", ItemKind::File, vec![in_config(tiny)]));
         second.totals = ManifestTotals::of(&second.items);
-        second.proofs = vec![
-            Proof { source: "files".into(), state: ProofState::Unproved("not looked at".into()) },
-            Proof { source: "vault".into(), state: ProofState::Failed("truncated".into()) },
+        second.source_statuses = vec![
+            SourceStatus {
+                source: "files".into(),
+                state: Completeness::Incomplete("not looked at".into()),
+            },
+            SourceStatus {
+                source: "vault".into(),
+                state: Completeness::Failed("truncated".into()),
+            },
         ];
         let delta = bundle::delta(full_bundle.id, &full, &second).unwrap();
         let (delta_bundle, delta_file) =

@@ -498,8 +498,8 @@ fn a_spec_based_reader_decrypts_frozen_files() {
     let head = &full[0];
     assert_eq!(head.bytes(2), wraps.predecessor);
     assert_eq!(head.all(6), [b"files".to_vec()]);
-    let proof = ProtobufMessage::parse(&head.all(7)[0]);
-    assert_eq!((proof.bytes(1), proof.number(2)), (b"files".to_vec(), 1));
+    let status = ProtobufMessage::parse(&head.all(7)[0]);
+    assert_eq!((status.bytes(1), status.number(2)), (b"files".to_vec(), 1));
     assert_eq!((head.number(8), head.number(9), head.number(10)), (8, 6, (1 << 40) + 503));
     let found: Vec<_> = full[1..]
         .iter()
@@ -542,8 +542,8 @@ fn a_spec_based_reader_decrypts_frozen_files() {
     let states: Vec<_> = delta[0]
         .all(7)
         .iter()
-        .map(|proof| ProtobufMessage::parse(proof))
-        .map(|proof| (proof.number(2), String::from_utf8(proof.bytes(3)).unwrap()))
+        .map(|status| ProtobufMessage::parse(status))
+        .map(|status| (status.number(2), String::from_utf8(status.bytes(3)).unwrap()))
         .collect();
     assert_eq!(states, [(2, "not looked at".to_owned()), (3, "truncated".to_owned())]);
 }

@@ -7,7 +7,7 @@ use bundle::{
     DEK_LIFETIME_MILLIS, Kek, KeyFileError, Keyring, RecoveryPublic, RecoverySecret, SealError,
     SigningKey,
 };
-use proto_types::{BundleId, Code, Epoch, Generation, LogTime, PointStatement, Sequence};
+use proto_types::{BackupStatement, BundleId, Code, Epoch, Generation, LogTime, Sequence};
 
 use crate::cluster_fixture::{CLUSTER, CounterRandom, DAY_MILLIS, FLEET};
 
@@ -118,7 +118,7 @@ fn recovery_keys_derive_both_halves_from_the_seed() {
 #[test]
 fn signing_keys_sign_statements() {
     let key = SigningKey::generate(&CounterRandom::new(5));
-    let statement = PointStatement {
+    let statement = BackupStatement {
         fleet: FLEET,
         cluster: CLUSTER,
         lineage: 0,

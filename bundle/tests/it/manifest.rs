@@ -1,8 +1,8 @@
 //! Tests for manifests: round trips, validation, deltas and diffs.
 
 use bundle::{
-    BlobLocation, FileTime, Item, ItemKey, ItemKind, Manifest, ManifestError, ManifestForm,
-    ManifestTotals, OpenError, Piece, Proof, ProofState, SealError, Xattr, delta, diff,
+    BlobLocation, Completeness, FileTime, Item, ItemKey, ItemKind, Manifest, ManifestError,
+    ManifestForm, ManifestTotals, OpenError, Piece, SealError, SourceStatus, Xattr, delta, diff,
     encrypt_manifest, merge, open_manifest,
 };
 use proptest::prelude::*;
@@ -83,7 +83,7 @@ fn manifest_without_items_round_trips() {
     let empty = Manifest {
         items: vec![],
         totals: ManifestTotals::default(),
-        proofs: vec![],
+        source_statuses: vec![],
         ..world.full.clone()
     };
     let file = encrypt(&world, 1, &empty);
@@ -147,7 +147,9 @@ fn manifests_that_contradict_themselves_are_refused() {
         }),
         ("xattrs out of order", |manifest| manifest.items[1].xattrs.reverse()),
         ("no key bundle", |manifest| manifest.key_bundle = BundleId::ZERO),
-        ("proofs out of order", |manifest| manifest.proofs.push(manifest.proofs[0].clone())),
+        ("proofs out of order", |manifest| {
+            manifest.source_statuses.push(manifest.source_statuses[0].clone())
+        }),
         ("sequence", |manifest| manifest.sequence = Sequence::new(0)),
     ];
     for (name, change) in items {
@@ -369,7 +371,10 @@ fn any_manifest(sequence: u64) -> impl Strategy<Value = Manifest> {
                 form: ManifestForm::Full,
                 totals: ManifestTotals::of(&items),
                 items,
-                proofs: vec![Proof { source: "a".into(), state: ProofState::Failed(reason) }],
+                source_statuses: vec![SourceStatus {
+                    source: "a".into(),
+                    state: Completeness::Failed(reason),
+                }],
                 metadata: Default::default(),
             }
         },

@@ -18,7 +18,7 @@ pub(crate) enum ArgValueKind {
     /// The name of an existing cluster.
     Cluster,
     /// A backup ID, `CLUSTER@NUMBER`.
-    Point,
+    Backup,
     /// The time at which the bucket in `--from` is read.
     BucketTime,
     /// A finding kind.
@@ -39,9 +39,9 @@ pub(crate) fn value_kind(verb: &str, option: &Arg) -> Option<ArgValueKind> {
         // These name clusters that do not exist yet.
         (_, "cluster register" | "cluster enroll", "name")
         | (_, "cluster approve" | "cluster reject", "cluster") => None,
-        (_, "backup export", "cluster") | (_, _, "point") => Some(ArgValueKind::Point),
-        (_, "restore", "operands") => Some(ArgValueKind::Point),
-        (_, "backup diff", "old" | "new") => Some(ArgValueKind::Point),
+        (_, "backup export", "cluster") | (_, _, "point") => Some(ArgValueKind::Backup),
+        (_, "restore", "operands") => Some(ArgValueKind::Backup),
+        (_, "backup diff", "old" | "new") => Some(ArgValueKind::Backup),
         (_, _, "cluster" | "cluster_name") | ("cluster", _, "name") => Some(ArgValueKind::Cluster),
         ("finding", _, "kind") => Some(ArgValueKind::Finding),
         ("explain", _, "word") => Some(ArgValueKind::FindingOrCode),

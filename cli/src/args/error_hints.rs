@@ -5,10 +5,10 @@
 
 use std::path::Path;
 
+use backup::text::escape;
 use client::connection::bucket_history;
 use client::fleet::lookup;
 use client::{Config, Error};
-use point::text::escape;
 use proto_types::Code;
 
 use crate::args::arg_kinds::{ArgValueKind, ClassifiedArg, given_bucket};
@@ -34,7 +34,7 @@ pub(crate) async fn refine_error(
     if matches!(error.code(), Code::Unauthenticated | Code::WrongFleet)
         && client.is_some()
         && error.cli_remedy().is_none()
-        && let Ok(user) = context.session.operator_dir().and_then(|it| Config::load(&it)?.user())
+        && let Ok(user) = context.session.user_dir().and_then(|it| Config::load(&it)?.user())
         && user.is_sso()
     {
         if error.code() == Code::WrongFleet {
@@ -121,10 +121,10 @@ fn wrong_file(error: &Error, all: &[ClassifiedArg]) -> Option<Error> {
 fn suggest_cluster<'k>(given: &[ClassifiedArg], known: &[&'k str]) -> Option<&'k str> {
     let named = given
         .iter()
-        .filter(|given| matches!(given.takes, ArgValueKind::Cluster | ArgValueKind::Point));
+        .filter(|given| matches!(given.takes, ArgValueKind::Cluster | ArgValueKind::Backup));
     let values = named.flat_map(|given| &given.values).filter_map(|value| value.to_str());
     let names = values.flat_map(|value| value.split(',')).filter_map(|of| of.split('@').next());
     names
         .filter(|name| !known.contains(name))
-        .find_map(|name| point::closest_match(&name.to_lowercase(), known.iter().copied()))
+        .find_map(|name| backup::closest_match(&name.to_lowercase(), known.iter().copied()))
 }

@@ -13,7 +13,7 @@ use zeroize::Zeroizing;
 /// Number of leading bytes to inspect.
 const HEAD_BYTES: usize = bundle::MAX_KEY_FILE_BYTES;
 /// Name of the first entry in an export.
-const POINT: &[u8] = b"point.json\0";
+const EXPORT_START: &[u8] = b"point.json\0";
 /// Name of the first entry in a coordinator snapshot.
 const META: &[u8] = b"meta.json\0";
 
@@ -35,7 +35,7 @@ pub(crate) enum FileKind {
     Audit,
     AgentConfig,
     CoordinatorConfig,
-    OperatorConfig,
+    UserConfig,
     Policy,
     ClusterList,
     ResourceModifiers,
@@ -75,7 +75,7 @@ impl FileKind {
             Self::Audit => ("an exported audit log", "a file written by `strongroom audit export`"),
             Self::AgentConfig => ("an agent config", "agent.toml"),
             Self::CoordinatorConfig => ("a coordinator config", "coordinator.toml"),
-            Self::OperatorConfig => ("a user config", "operator.toml"),
+            Self::UserConfig => ("a user config", "operator.toml"),
             Self::Policy => {
                 ("a policy file", "a policy file; `strongroom policy default` prints an example")
             }
@@ -112,7 +112,7 @@ pub(crate) fn detect(path: &Path) -> Vec<FileKind> {
     let Some(head) = open().map(read_head) else { return Vec::new() };
     let holds =
         |unpacked: Option<Zeroizing<Vec<u8>>>| unpacked.is_some_and(|h| h.starts_with(META));
-    let kind = if head.starts_with(POINT) {
+    let kind = if head.starts_with(EXPORT_START) {
         Some(FileKind::Export)
     } else if head.starts_with(&LEAD_MAGIC[..]) {
         Some(FileKind::Bundle)
@@ -126,7 +126,7 @@ pub(crate) fn detect(path: &Path) -> Vec<FileKind> {
         } else {
             FileKind::NeuVectorExport
         })
-    } else if POINT.starts_with(&head) {
+    } else if EXPORT_START.starts_with(&head) {
         None
     } else {
         return file_text(&head).map(|text| detect_text(&Zeroizing::new(text))).unwrap_or_default();
@@ -157,7 +157,7 @@ const SIGNATURES: [(FileKind, &[&str]); 21] = [
     (FileKind::AgentConfig, &["[[sources]]"]),
     (FileKind::CoordinatorConfig, &["node_id ="]),
     (FileKind::CoordinatorConfig, &["[[members]]"]),
-    (FileKind::OperatorConfig, &["coordinators =", "[tls]"]),
+    (FileKind::UserConfig, &["coordinators =", "[tls]"]),
     (FileKind::Policy, &["version:", "policies:"]),
     (FileKind::Kubeconfig, &["clusters:", "contexts:"]),
     (FileKind::Identity, &["AGE-SECRET-KEY-"]),

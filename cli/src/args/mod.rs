@@ -19,7 +19,7 @@ use self::arg_kinds::ClassifiedArg;
 use crate::commands::backup_sources::{consul, neuvector, source, vault};
 use crate::commands::control_plane::{coordinator, fleet, node, snapshot};
 use crate::commands::fleet_tasks::pending;
-use crate::commands::users::{audit, operator};
+use crate::commands::users::{audit, user};
 use crate::commands::{about, agent, backup, cluster, explain, finding, key, restore, status};
 use crate::global_args::{Format, GlobalArgs, user_dir_conflict};
 use crate::{dev, exit_codes, output};
@@ -76,8 +76,8 @@ pub enum Command {
     /// Without a token or a namespace, checks your existing credentials.
     Login(crate::commands::users::login::LoginArgs),
     /// Add, list and revoke users
-    #[command(subcommand, name = "user", alias = "operator")]
-    Operator(operator::OperatorCommand),
+    #[command(subcommand, alias = "operator")]
+    User(user::UserCommand),
     /// Let users decrypt backups with their own keys
     #[command(subcommand)]
     Access(crate::commands::users::access::AccessCommand),

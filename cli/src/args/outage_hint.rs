@@ -11,7 +11,7 @@ use crate::context::Context;
 
 /// Adds that command to the remedy, if `error` is such an outage of the command line `arguments`.
 pub fn with_bucket_command(error: Error, arguments: &[OsString], context: &Context) -> Error {
-    let Ok(directory) = context.session.operator_dir() else { return error };
+    let Ok(directory) = context.session.user_dir() else { return error };
     let Some(bucket) = LastBucket::load(&directory) else { return error };
     let ParseOutcome::Run(cli) = parse(arguments.to_vec()) else { return error };
     let remedy = error.cli_remedy().unwrap_or_default();

@@ -2,12 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
+use backup::text::escape;
 use clap::builder::Resettable;
 use clap::{Args, Command};
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, roman};
 use client::{Error, Result};
-use point::text::escape;
 use proto_types::Level;
 use serde::Serialize;
 

@@ -4,6 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
+use backup::history::ItemChangeKind;
+use backup::text::escape::plain;
 use clap::Args;
 use client::backup::{
     BurstView, ChangeView, ChangesRequest, ChangesView, ClusterChangesView, ErrorView, GroupView,
@@ -12,8 +14,6 @@ use client::backup::{
 use client::datetime::{BEFORE_DELETION, TimeArgumentUsage};
 use client::shell::restore_command;
 use client::{Error, Result};
-use point::history::ItemChangeKind;
-use point::text::escape::plain;
 
 use super::backup_sources::vault::SealArgs;
 use super::flags::bucket_args::BucketArgs;
@@ -216,12 +216,12 @@ fn describe_group(view: &GroupView, most: usize) -> String {
     let names = [Some(&view.source), view.home.within.as_ref(), view.home.app.as_ref()];
     let names: Vec<&str> = names.into_iter().flatten().map(String::as_str).collect();
     let (name, newest) = (plain(&names.join(" / ")), &view.clusters[0]);
-    let points = |of: &BurstView| plain(&format!("{} -> {}", of.old_point, of.new_point));
+    let backups = |of: &BurstView| plain(&format!("{} -> {}", of.old_point, of.new_point));
     let mut text = match view.clusters.len() {
-        1 => format!("{}  {name}  {}\n", newest.said, points(newest)),
+        1 => format!("{}  {name}  {}\n", newest.said, backups(newest)),
         number => {
             let each = view.clusters.iter().take(most);
-            let each: String = each.map(|of| format!("  {}  {}\n", of.said, points(of))).collect();
+            let each: String = each.map(|of| format!("  {}  {}\n", of.said, backups(of))).collect();
             let more = (number > most)
                 .then(|| format!("  ({} more; use --no-truncate to show all)\n", number - most));
             format!(

@@ -110,7 +110,7 @@ impl ExplainView {
             finding_kinds::all().map(|(_, kind)| kind.name).chain([EXIT_CODES]).map(str::to_owned);
         let known: Vec<String> =
             kinds.chain(Code::ALL.iter().map(|code| normalize_name(code.as_str()))).collect();
-        let remedy = match point::closest_match(&name, known.iter().map(String::as_str)) {
+        let remedy = match backup::closest_match(&name, known.iter().map(String::as_str)) {
             Some(suggestion) => format!("did you mean `strongroom explain {suggestion}`?"),
             None => "run `strongroom explain` to list all findings and error codes".to_owned(),
         };

@@ -2,12 +2,12 @@
 
 use std::ops::ControlFlow;
 
+use backup::text::escape::plain;
 use clap::Args;
 use client::backup::{
     ClusterSearchView, ContentMatchView, ContentQuery, FindRequest, FindView, FoundItem, NameFilter,
 };
 use client::{Error, Result};
-use point::text::escape::plain;
 use proto_types::Code;
 
 use super::backup_sources::vault::SealArgs;
@@ -192,9 +192,15 @@ fn content_table(items: &[FoundItem]) -> String {
         TextTable::new(&["ITEM", "FIELD", "VALUE", "FIRST SEEN", "UNTIL", "LAST BACKUP"]);
     for (item, found) in items.iter().flat_map(|item| item.matches.iter().map(move |it| (item, it)))
     {
-        let ContentMatchView { field, value, first_seen_local, ended_local, last_point, .. } =
-            found;
-        rows.push([&item.id.name(), field, value, first_seen_local, ended_local, last_point]);
+        let ContentMatchView {
+            field,
+            value,
+            first_seen_local,
+            ended_local,
+            last_point: last_backup,
+            ..
+        } = found;
+        rows.push([&item.id.name(), field, value, first_seen_local, ended_local, last_backup]);
     }
     rows.render()
 }

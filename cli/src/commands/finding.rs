@@ -1,10 +1,10 @@
 //! `strongroom finding`: lists and clears findings, the problems and notices that strongroom
 //! reports about the fleet, its coordinators and its clusters.
 
+use backup::text::escape::plain;
 use clap::{Args, Subcommand};
 use client::fleet::findings::{FindingKey, FindingView};
 use client::{Error, Result};
-use point::text::escape::plain;
 use serde::Serialize;
 
 use crate::commands::flags::selector::ClusterArgs;

@@ -7,12 +7,12 @@ use std::io::Write;
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use backup::store::BackupSelector;
 use clap::Args;
-use client::backup::{ApiServerOptions, BackupApiServer, BackupLocation, BackupRef, PointKey};
+use client::backup::{ApiServerOptions, BackupApiServer, BackupKey, BackupLocation, BackupRef};
 use client::datetime::{self, BEFORE_DELETION, TimeArgumentUsage};
 use client::restore::{ObjectQuery, RestoreRequest, before_deletion};
 use client::{Error, Result};
-use point::point_store::PointSelector;
 use rustix::process::Signal;
 
 use super::flags::bucket_args::{
@@ -38,8 +38,8 @@ use crate::terminal::observer::{claim_interrupts, release_leases};
   strongroom open --from harbour.srx --kek harbour.key --include-secrets -- helm list -A")]
 pub struct OpenArgs {
     /// A cluster name for its newest backup, or a backup ID such as harbour@12
-    #[arg(value_name = "CLUSTER|BACKUP", value_parser = BackupRef::parse)]
-    point: Option<BackupRef>,
+    #[arg(id = "point", value_name = "CLUSTER|BACKUP", value_parser = BackupRef::parse)]
+    backup: Option<BackupRef>,
     /// The same as the CLUSTER argument
     #[arg(long, value_name = "NAME", value_parser = BackupRef::parse, conflicts_with = "point")]
     cluster: Option<BackupRef>,
@@ -73,7 +73,7 @@ pub struct OpenArgs {
 
 impl OpenArgs {
     fn backup(&self) -> Option<&BackupRef> {
-        self.point.as_ref().or(self.cluster.as_ref())
+        self.backup.as_ref().or(self.cluster.as_ref())
     }
 
     /// Returns the selected backup. `--at before-deletion` is resolved later, because it needs a key.
@@ -103,7 +103,7 @@ impl OpenArgs {
             }
             Some(at) if !self.is_before_deletion() => {
                 let at = context.parse_time("--at", at, TimeArgumentUsage::AsOf)?;
-                let selector = PointSelector::At(at.time);
+                let selector = BackupSelector::At(at.time);
                 Ok(BackupLocation::Fleet { cluster: backup.cluster, selector, at: Some(at) })
             }
             _ => Ok(backup.into()),
@@ -144,7 +144,7 @@ pub(crate) async fn run(arguments: &OpenArgs, context: &Context) -> Result<()> {
 async fn start(
     arguments: &OpenArgs,
     mut location: BackupLocation,
-    key: &PointKey,
+    key: &BackupKey,
     context: &Context,
 ) -> Result<BackupApiServer> {
     let OpenArgs { source, namespace, include_secrets, .. } = arguments;

@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use backup::text::escape::plain;
 use clap::Args;
 use client::{Config, Error, Observer, Result};
-use point::text::escape::plain;
 use proto_types::Code;
 use tempfile::NamedTempFile;
 use tokio_util::sync::CancellationToken;
@@ -58,7 +58,7 @@ impl Observer for TerminalMessages {
 pub(crate) async fn run(arguments: UiArgs, context: &Context) -> Result<()> {
     // `VAULT_ADDR` and `VAULT_TOKEN` describe the target of a restore.
     let context = &arguments.seal.apply_to(context, false)?;
-    Config::load(&context.session.operator_dir()?)?;
+    Config::load(&context.session.user_dir()?)?;
     if arguments.kubeconfig.is_some() {
         client::restore::list_contexts(arguments.kubeconfig.clone())?;
     }

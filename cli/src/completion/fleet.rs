@@ -36,7 +36,7 @@ impl FleetCompleter {
     /// Returns the backup IDs that start with `typed`, newest first. If several clusters match,
     /// returns the latest backup of each. With `--cluster`, only that cluster is used and a
     /// sequence number is enough.
-    pub(super) fn points(&self, typed: &str, cluster: Option<&str>) -> Vec<CompletionCandidate> {
+    pub(super) fn backups(&self, typed: &str, cluster: Option<&str>) -> Vec<CompletionCandidate> {
         let is_number = cluster.is_some() && typed.parse::<u64>().is_ok();
         let whole = typed.split_once('@').map(|(name, _)| name).or(cluster);
         self.query_candidates(typed, async |client| {
@@ -51,13 +51,13 @@ impl FleetCompleter {
             };
             let before = if is_number { String::new() } else { format!("{}@", only.name) };
             let now = datetime::local_now(std::env::var("TZ").ok().as_deref());
-            let points = lookup::points(client, &only.name).await?.into_iter().map(|point| {
+            let backups = lookup::backups(client, &only.name).await?.into_iter().map(|backup| {
                 let time =
-                    datetime::local(LogTime::from_millis(point.committed_ms), now.time_zone());
-                CompletionCandidate::new(format!("{before}{}", point.sequence))
+                    datetime::local(LogTime::from_millis(backup.committed_ms), now.time_zone());
+                CompletionCandidate::new(format!("{before}{}", backup.sequence))
                     .help(Some(time.into()))
             });
-            Ok(points.collect())
+            Ok(backups.collect())
         })
     }
 
@@ -71,22 +71,17 @@ impl FleetCompleter {
         let (Ok(runtime), false) = (runtime, typed.starts_with('-')) else { return Vec::new() };
         proto::tls::install_crypto_provider();
         let answer = runtime.block_on(async {
-            let operator = Config::load(&self.directory).ok()?;
-            let (tls, cluster) = (operator.tls.load().ok()?, operator.port_forward);
+            let config = Config::load(&self.directory).ok()?;
+            let (tls, cluster) = (config.tls.load().ok()?, config.port_forward);
             let timeout =
                 if cluster.is_some() { FORWARDED_TIMEOUT } else { lookup::LOOKUP_TIMEOUT };
             let load = move || port_forward::apply(cluster.as_ref(), &Env::system(), false);
             let env = tokio::time::timeout(timeout, tokio::task::spawn_blocking(load));
             let env = env.await.ok()?.ok()?;
             let once = RetryPolicy { total_timeout: Duration::ZERO, ..RetryPolicy::default() };
-            let given = operator.coordinators;
-            let all = FleetClient::with_address_cache(
-                env.clone(),
-                given.clone(),
-                &tls,
-                once,
-                operator.met,
-            );
+            let given = config.coordinators;
+            let all =
+                FleetClient::with_address_cache(env.clone(), given.clone(), &tls, once, config.met);
             let client = |address| FleetClient::new(env.clone(), vec![address], &tls, once);
             let clients = given.into_iter().chain(all.ok()?.discovered_addresses()).map(client);
             let clients: Vec<_> = clients.collect::<Result<_, _>>().ok()?;

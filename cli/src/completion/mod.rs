@@ -133,9 +133,9 @@ impl CompletionContext {
                     fleet.clusters(&typed.to_string_lossy())
                 }))
             }
-            Some(ArgValueKind::Point) => {
+            Some(ArgValueKind::Backup) => {
                 option.add(ArgValueCompleter::new(move |typed: &OsStr| {
-                    fleet.points(&typed.to_string_lossy(), cluster.as_deref())
+                    fleet.backups(&typed.to_string_lossy(), cluster.as_deref())
                 }))
             }
             Some(ArgValueKind::Finding) => {

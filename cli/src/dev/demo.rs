@@ -97,7 +97,7 @@ impl<'a> Demo<'a> {
         result.map_err(|error| {
             let remedy = format!(
                 "the logs of all processes are in {}",
-                point::text::escape::path(self.state.path("logs"))
+                backup::text::escape::path(self.state.path("logs"))
             );
             error.during(self.reporter.step()).and_remedy(&remedy)
         })

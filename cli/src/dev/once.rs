@@ -13,7 +13,7 @@ use proto_types::{ByteCount, Code};
 use super::demo::Demo;
 use super::files::compare::TreeSnapshot;
 use super::files::copy;
-use super::steps::{DemoPoint, DemoRestoreKey, require_equal};
+use super::steps::{DemoBackup, DemoRestoreKey, require_equal};
 use crate::output::count;
 
 /// Patterns for files that are treated as keys, broad enough to match some real manifests.
@@ -36,7 +36,7 @@ impl OnceJob {
         if !source.is_dir() {
             return Err(Error::usage(format!(
                 "{} is not a directory",
-                point::text::escape::path(source)
+                backup::text::escape::path(source)
             ))
             .with_remedy("pass the directory to back up to --source"));
         }
@@ -47,7 +47,7 @@ impl OnceJob {
             if path.starts_with(&source) {
                 return Err(Error::usage(format!(
                     "{name} {} is inside --source, which must stay unchanged",
-                    point::text::escape::path(path)
+                    backup::text::escape::path(path)
                 ))
                 .with_remedy("choose a different directory"));
             }
@@ -56,7 +56,7 @@ impl OnceJob {
             if *path == data || (name == "--source" && path.starts_with(&data)) {
                 return Err(Error::usage(format!(
                     "{name} {} is inside --data, which the demo manages",
-                    point::text::escape::path(path)
+                    backup::text::escape::path(path)
                 ))
                 .with_remedy("choose a different directory"));
             }
@@ -64,7 +64,7 @@ impl OnceJob {
         if std::fs::read_dir(&source).is_ok_and(|mut entries| entries.next().is_none()) {
             let message = format!(
                 "{} is empty, so there is nothing to back up and restore",
-                point::text::escape::path(&source)
+                backup::text::escape::path(&source)
             );
             return Err(Error::new(Code::NothingMatches, message)
                 .with_remedy("pass a directory that contains files to --source"));
@@ -73,7 +73,7 @@ impl OnceJob {
         if !is_empty || (out.exists() && !out.is_dir()) {
             return Err(Error::new(
                 Code::Conflict,
-                format!("{} is not an empty directory", point::text::escape::path(&out)),
+                format!("{} is not an empty directory", backup::text::escape::path(&out)),
             )
             .with_remedy("pass an empty or new directory to --restore-to"));
         }
@@ -143,17 +143,17 @@ impl Demo<'_> {
         Ok(original)
     }
 
-    pub(super) async fn first_backup(&mut self, source: &TreeSnapshot) -> Result<DemoPoint> {
+    pub(super) async fn first_backup(&mut self, source: &TreeSnapshot) -> Result<DemoBackup> {
         self.reporter.begin("the first backup");
-        let point = self.backup().await?;
+        let backup = self.backup().await?;
         self.reporter.report(&format!(
             "Backed up {} as {} ({}). The agent encrypts each backup, so the \
              coordinators cannot read it.",
             count(source.len(), "item"),
-            point.name,
-            ByteCount::new(point.added_bytes)
+            backup.name,
+            ByteCount::new(backup.added_bytes)
         ))?;
-        Ok(point)
+        Ok(backup)
     }
 
     /// Changes the smallest file, or creates one if there is none.
@@ -171,31 +171,31 @@ impl Demo<'_> {
         }
         let mut file = OpenOptions::new().create(true).append(true).open(&path).map_err(change)?;
         file.write_all(b"\nchanged by the story\n").map_err(change)?;
-        self.reporter.report(&format!("Changed one file: {}", point::text::escape::path(&name)))
+        self.reporter.report(&format!("Changed one file: {}", backup::text::escape::path(&name)))
     }
 
     /// Takes the second backup, and checks that it is incremental if the source is large enough.
     async fn delta_backup(&mut self, original: &TreeSnapshot) -> Result<()> {
         self.reporter.begin("the second backup");
-        let point = self.backup().await?;
-        if original.len() >= DELTA_ITEMS && point.form != "incremental" {
+        let backup = self.backup().await?;
+        if original.len() >= DELTA_ITEMS && backup.form != "incremental" {
             return Err(Error::new(
                 Code::Internal,
-                format!("expected {} to be incremental, but it is {}", point.name, point.form),
+                format!("expected {} to be incremental, but it is {}", backup.name, backup.form),
             ));
         }
         self.reporter.report(&format!(
             "Backup {} ({}) uploaded only the change: {}.",
-            point.name,
-            point.form,
-            ByteCount::new(point.added_bytes)
+            backup.name,
+            backup.form,
+            ByteCount::new(backup.added_bytes)
         ))
     }
 
     /// Restores the first backup to `out`, selecting it by time.
     async fn restore_first(
         &mut self,
-        first: &DemoPoint,
+        first: &DemoBackup,
         out: &Path,
         original: &TreeSnapshot,
     ) -> Result<()> {
@@ -206,12 +206,12 @@ impl Demo<'_> {
         self.reporter.report(&format!(
             "Restored the state at {} to {}. It matches the original byte for byte.",
             first.committed,
-            point::text::escape::path(out)
+            backup::text::escape::path(out)
         ))
     }
 
     /// Restores the latest backup and compares it with `latest`.
-    async fn restore_newest(&mut self, newest: &DemoPoint, latest: &TreeSnapshot) -> Result<()> {
+    async fn restore_newest(&mut self, newest: &DemoBackup, latest: &TreeSnapshot) -> Result<()> {
         self.reporter.begin("restoring the newest point");
         let to = self.clean_path("restored/newest")?;
         let selection = [OsStr::new("--backup"), OsStr::new(&newest.name)];
@@ -231,8 +231,8 @@ impl Demo<'_> {
         require_equal(original, &job.out)?;
         self.reporter.report(&format!(
             "{} is unchanged, and {} matches it.",
-            point::text::escape::path(&job.source),
-            point::text::escape::path(&job.out)
+            backup::text::escape::path(&job.source),
+            backup::text::escape::path(&job.out)
         ))
     }
 }

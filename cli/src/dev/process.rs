@@ -67,7 +67,7 @@ impl ServerProcess {
                 Code::Unavailable,
                 format!("{} exited unexpectedly ({status}): {}", self.name, last_line(&self.log)),
             )
-            .with_remedy(format!("see its log, {}", point::text::escape::path(&self.log)))),
+            .with_remedy(format!("see its log, {}", backup::text::escape::path(&self.log)))),
             Err(error) => Err(Error::io("watch", &self.log, &error)),
         }
     }

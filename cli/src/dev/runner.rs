@@ -20,7 +20,7 @@ const DEADLINE: Duration = Duration::from_secs(900);
 #[derive(Debug, Clone)]
 pub(super) struct CliRunner {
     exe: PathBuf,
-    operator_dir: PathBuf,
+    user_dir: PathBuf,
 }
 
 /// A running CLI command.
@@ -30,8 +30,8 @@ pub(super) struct RunningCliCommand {
 }
 
 impl CliRunner {
-    pub(super) const fn new(exe: PathBuf, operator_dir: PathBuf) -> Self {
-        Self { exe, operator_dir }
+    pub(super) const fn new(exe: PathBuf, user_dir: PathBuf) -> Self {
+        Self { exe, user_dir }
     }
 
     /// Runs a command to completion and returns its JSON output, or its error with the original
@@ -55,7 +55,7 @@ impl CliRunner {
         let mut command = Command::new(&self.exe);
         command
             .arg("--user-dir")
-            .arg(&self.operator_dir)
+            .arg(&self.user_dir)
             .args(["--output", "json"])
             .args(&arguments)
             .stdin(Stdio::null())

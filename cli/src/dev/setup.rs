@@ -6,7 +6,7 @@
 
 use std::path::{Path, PathBuf};
 
-use client::connection::operator_files::{OperatorFiles, RECOVERY_PUB};
+use client::connection::user_files::{RECOVERY_PUB, UserFiles};
 use client::files::{keys, private};
 use client::server::bootstrap::FleetSeed;
 use client::server::coordinator_files::{CONFIG, CoordinatorFiles, TLS};
@@ -70,8 +70,8 @@ fn write_missing(
     encrypted_key: Option<&[u8]>,
     env: &Env,
 ) -> Result<()> {
-    let (fleet, operator) = (state.saved.fleet, state.path("operator"));
-    let public = operator.join(RECOVERY_PUB);
+    let (fleet, user_dir) = (state.saved.fleet, state.path("operator"));
+    let public = user_dir.join(RECOVERY_PUB);
     let recovery = keys::recovery_public(&public)?;
     let members: Vec<(u64, String, String)> = (1..)
         .zip(COORDINATORS)
@@ -108,19 +108,19 @@ fn write_missing(
         }
         .write(&state.path(name))?;
     }
-    if operator.join(client::connection::config::FILE).exists() {
+    if user_dir.join(client::connection::config::FILE).exists() {
         return Ok(());
     }
-    let admin = Principal::Operator { name: "dev".to_owned(), role: Role::Admin };
+    let admin = Principal::User { name: "dev".to_owned(), role: Role::Admin };
     let (certificate, key) = issue(ca, fleet, admin, env)?;
-    // `OperatorFiles` writes its own `recovery.pub`. Only the original lists the shares.
+    // `UserFiles` writes its own `recovery.pub`. Only the original lists the shares.
     let original = read(&public)?;
     for name in ["ca.pem", "operator.pem", "operator.key", RECOVERY_PUB] {
         state.destroy(&format!("operator/{name}"))?;
     }
     let coordinators = state.addresses();
-    OperatorFiles { coordinators, root, certificate: &certificate, key: &key, recovery }
-        .write(&operator)?;
+    UserFiles { coordinators, root, certificate: &certificate, key: &key, recovery }
+        .write(&user_dir)?;
     std::fs::write(&public, original.as_bytes())
         .map_err(|error| Error::io("write", &public, &error))
 }

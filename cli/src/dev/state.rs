@@ -13,9 +13,9 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
+use backup::files::git_ignore;
 use client::files::private;
 use client::{Error, Result};
-use point::files::git_ignore;
 use proto_types::{Code, FleetId};
 use serde::{Deserialize, Serialize};
 
@@ -183,7 +183,7 @@ fn read(path: &Path) -> Result<Option<PersistedDemoState>> {
     let unusable = |reason: String| {
         Error::new(
             Code::InvalidConfig,
-            format!("{} cannot be used: {reason}", point::text::escape::path(path)),
+            format!("{} cannot be used: {reason}", backup::text::escape::path(path)),
         )
         .with_remedy("use another --data directory, or remove this one")
     };
@@ -212,7 +212,7 @@ fn reject_unrelated_files(root: &Path) -> Result<()> {
             Code::AlreadyExists,
             format!(
                 "{} contains {} and is not a demo directory; nothing was changed",
-                point::text::escape::path(root),
+                backup::text::escape::path(root),
                 name.to_string_lossy()
             ),
         )
@@ -232,7 +232,7 @@ fn lock(root: &Path) -> Result<File> {
         Ok(()) => Ok(file),
         Err(std::fs::TryLockError::WouldBlock) => Err(Error::new(
             Code::Busy,
-            format!("another `strongroom dev` is running in {}", point::text::escape::path(root)),
+            format!("another `strongroom dev` is running in {}", backup::text::escape::path(root)),
         )
         .with_remedy("stop it, or use another --data directory")),
         Err(std::fs::TryLockError::Error(error)) => Err(Error::io("lock", &path, &error)),
@@ -255,7 +255,7 @@ mod tests {
 
     fn context() -> Context {
         let global = crate::global_args::GlobalArgs {
-            operator_dir: None,
+            user_dir: None,
             output: Format::Table,
             log: crate::global_args::LogFormat::Text,
             log_level: None,

@@ -9,7 +9,7 @@ use proto_types::Code;
 use super::demo::Demo;
 use super::files::compare::TreeSnapshot;
 use super::files::{copy, examples};
-use super::steps::{DemoPoint, DemoRestoreKey};
+use super::steps::{DemoBackup, DemoRestoreKey};
 use crate::output::count;
 
 impl Demo<'_> {
@@ -44,8 +44,8 @@ impl Demo<'_> {
     }
 
     /// Reports the bundles that the first backup consists of.
-    async fn show_bundles(&mut self, point: &DemoPoint) -> Result<()> {
-        let shown = self.runner.run(["backup", "show", &point.name]).await?;
+    async fn show_bundles(&mut self, backup: &DemoBackup) -> Result<()> {
+        let shown = self.runner.run(["backup", "show", &backup.name]).await?;
         let bundles = shown.get("bundles").and_then(|bundles| bundles.as_array());
         let kinds: Vec<&str> = bundles
             .into_iter()
@@ -67,21 +67,21 @@ impl Demo<'_> {
             examples::PASSWORD.0,
             examples::PASSWORD.1,
         )?;
-        let point = self.backup().await?;
+        let backup = self.backup().await?;
         self.reporter.report(&format!(
             "Changed the password in {} by mistake. Backup {} stores only that change.",
             examples::SECRET,
-            point.name
+            backup.name
         ))
     }
 
     /// Restores the earlier version of that Secret into the running cluster, then takes a backup.
     async fn restore_one_secret(
         &mut self,
-        first: &DemoPoint,
+        first: &DemoBackup,
         before: &TreeSnapshot,
         source: &Path,
-    ) -> Result<DemoPoint> {
+    ) -> Result<DemoBackup> {
         self.reporter.begin("bringing one Secret back");
         let cluster = self.cluster.name.clone();
         let exports = self.state.path("exports");
@@ -123,32 +123,32 @@ impl Demo<'_> {
                 ),
             ));
         }
-        let point = self.backup().await?;
+        let backup = self.backup().await?;
         self.reporter.report(&format!(
             "Restored the old password from {}, without touching anything else. Backup {} \
              has the result.",
-            first.name, point.name
+            first.name, backup.name
         ))?;
-        Ok(point)
+        Ok(backup)
     }
 
     /// Restarts the fleet and enrolls the rebuilt cluster, so that the user has a live cluster to
     /// try.
-    async fn rebuild(&mut self, lost: &str, first: &DemoPoint) -> Result<()> {
+    async fn rebuild(&mut self, lost: &str, first: &DemoBackup) -> Result<()> {
         self.reporter.begin("going on with a rebuilt cluster");
         self.fleet()?.start_all().await?;
         copy::copy_tree(&self.state.path("restored/after-the-loss"), &self.state.path("source"))?;
         let name = format!("{lost}-rebuilt");
         self.enroll(&name, &examples::KEYS).await?;
         self.start_agent().await?;
-        let point = self.backup().await?;
+        let backup = self.backup().await?;
         self.state.saved.live_cluster = Some(name.clone());
         self.state.saved.lost_cluster = Some((lost.to_owned(), first.committed.clone()));
         self.state.save()?;
         self.reporter.report(&format!(
             "Restarted the coordinators, and enrolled the restored files as cluster {name} \
              (backup {}).",
-            point.name
+            backup.name
         ))
     }
 }

@@ -14,10 +14,10 @@ use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use backup::text::escape::{plain, plain_json, plain_lines};
 use client::{Error, Result};
 use comfy_table::Table;
 use indicatif::{ProgressBar, ProgressStyle};
-use point::text::escape::{plain, plain_json, plain_lines};
 use proto_types::Code;
 use serde::Serialize;
 use zeroize::Zeroizing;

@@ -5,7 +5,7 @@
 
 use std::sync::{Mutex, PoisonError};
 
-use point::text::escape::plain_json;
+use backup::text::escape::plain_json;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 

@@ -120,7 +120,7 @@ impl<'de> Visitor<'de> for OrderedFields {
 
 #[cfg(test)]
 mod tests {
-    use point::text::escape::plain_json;
+    use backup::text::escape::plain_json;
     use serde_json::{Value, json};
 
     use super::from_json;

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use ::point::text::escape;
+use ::backup::text::escape;
 
 /// Parent of the coordinator and agent directories that the systemd units use.
 const HOME: &str = "/var/lib/strongroom";

@@ -12,8 +12,9 @@ use crate::process::log_file::{self, LogWriter};
 const QUIET_DIRECTIVE: &str = "openraft=error,rustls_platform_verifier=off";
 
 /// Known log targets: strongroom's crates and the libraries that log about connections.
-const KNOWN_TARGETS: [&str; 22] = [
+const KNOWN_TARGETS: [&str; 23] = [
     "agent",
+    "backup",
     "point",
     "source",
     "bundle",
@@ -78,16 +79,19 @@ fn parse_filter(text: &str) -> std::result::Result<EnvFilter, String> {
         }
     });
     let parts = parts.collect::<std::result::Result<Vec<_>, _>>()?;
-    let text = parts.into_iter().map(with_agent_packages).collect::<Vec<_>>().join(",");
+    let text = parts.into_iter().map(with_related_packages).collect::<Vec<_>>().join(",");
     build_filter(&text).map_err(|error| error.to_string())
 }
 
 /// Extends a directive for `agent` to the packages that do the agent's work. Targets match by
-/// prefix, so `source` covers every kind of source.
-fn with_agent_packages(directive: &str) -> String {
+/// prefix, so `source` covers every kind of source. `point` is the released name of `backup`.
+fn with_related_packages(directive: &str) -> String {
+    if let Some(rest) = directive.strip_prefix("point") {
+        return format!("backup{}", rest.replace("::point_store", "::store"));
+    }
     match directive.strip_prefix("agent") {
         Some(level) if level.is_empty() || level.starts_with('=') => {
-            format!("{directive},point{level},source{level}")
+            format!("{directive},backup{level},source{level}")
         }
         _ => directive.to_owned(),
     }
@@ -124,8 +128,10 @@ mod tests {
             ("info", Ok("info")),
             ("DEBUG", Ok("debug")),
             ("off", Ok("off")),
-            ("agent", Ok("agent,point,source")),
-            ("warning,agent=debug", Ok("warn,agent=debug,point=debug,source=debug")),
+            ("agent", Ok("agent,backup,source")),
+            ("point", Ok("backup")),
+            ("point::point_store=debug", Ok("backup::store=debug")),
+            ("warning,agent=debug", Ok("warn,agent=debug,backup=debug,source=debug")),
             ("kube=trace", Ok("kube=trace")),
             ("wran", Err("\"wran\"")),
             ("info,inf", Err("\"inf\"")),

@@ -87,7 +87,7 @@ async fn clean_up(screen: Screen, leases: ReadLeases) {
     let log = RESTORE_WRITES.lock().unwrap_or_else(PoisonError::into_inner).take();
     let Some(writes) = log.map(|log| log.freeze()) else { return };
     if screen.is_json() {
-        let json = point::text::escape::plain_json(
+        let json = backup::text::escape::plain_json(
             &serde_json::json!({ "writes": writes, "undo": UNDO_COMMAND.get() }).to_string(),
         );
         let _ = writeln!(std::io::stderr(), "{json}");

@@ -7,6 +7,7 @@ use std::io::{ErrorKind, IsTerminal};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
+use backup::text::escape::plain;
 use bundle::{MAX_SHARES, RecoveryShare, check_next};
 use clap::Args;
 use client::files::age_file::is_age_file;
@@ -14,7 +15,6 @@ use client::files::keys::damaged_share;
 use client::files::share_request::ShareRequester;
 use client::keyring::recovery::{LoadedRecoveryKey, ProvidedShare, combine_error};
 use client::{Error, Result, Session};
-use point::text::escape::plain;
 use proto::input_file;
 use proto::input_file::InputLimit;
 use proto_types::{Code, file_text};

@@ -31,7 +31,7 @@ pub fn entry_rows(entries: &[EntryView], zone: &TimeZone) -> String {
 
 #[cfg(test)]
 mod tests {
-    use coordinator::audit::{Actor, AuditEntry, AuditSender, AuditSubject, OperatorRole};
+    use coordinator::audit::{Actor, AuditEntry, AuditSender, AuditSubject, UserRole};
     use proto_types::{LogIndex, NodeId, Sequence};
 
     use super::*;
@@ -42,7 +42,7 @@ mod tests {
             time: LogTime::from_millis(1_700_000_000_123),
             index: LogIndex::new(40),
             sender: AuditSender {
-                actor: Actor::Operator { name: "ann".to_owned(), role: OperatorRole::Viewer },
+                actor: Actor::User { name: "ann".to_owned(), role: UserRole::Viewer },
                 certificate: Some([0xce; 32]),
                 via: NodeId::new(2),
             },

@@ -1,9 +1,9 @@
 //! Text and JSON output for clusters and their agents.
 
+use backup::text::escape::plain;
 use client::datetime;
 use client::fleet::clusters::ClusterView;
 use client::fleet::verdict::verdict_cell;
-use point::text::escape::plain;
 
 use crate::output::TextTable;
 

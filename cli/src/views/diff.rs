@@ -1,7 +1,7 @@
 //! Formats diffs for restore previews, history and changes.
 
-use point::diff::RenderedChange;
-use point::text::escape::plain;
+use backup::diff::RenderedChange;
+use backup::text::escape::plain;
 
 use crate::output::count;
 

@@ -2,11 +2,11 @@
 
 use std::cmp::Ordering;
 
+use backup::text::escape::plain;
 use client::datetime;
 use client::fleet::findings::FindingView;
 use client::fleet::status::{ClusterStatusView, NodeView, StatusView, VoterChangeView};
 use jiff::tz::TimeZone;
-use point::text::escape::plain;
 use proto_types::LogTime;
 
 use super::cluster::NO_CLUSTERS;
@@ -112,8 +112,8 @@ impl StatusText for StatusView {
             .iter()
             .map(|node| (node.node_id, &node.address, node.reachable, node.voter, node.level_max));
         let clusters = self.clusters.iter().map(|status| {
-            let ClusterStatusView { cluster, verdict, newest, points, .. } = status;
-            let newest = newest.as_ref().map(|point| (point.sequence, point.condition()));
+            let ClusterStatusView { cluster, verdict, newest, points: backups, .. } = status;
+            let newest = newest.as_ref().map(|backup| (backup.sequence, backup.condition()));
             (
                 &cluster.name,
                 &cluster.labels,
@@ -121,7 +121,7 @@ impl StatusText for StatusView {
                 cluster.agent_version(),
                 cluster.rpo_ms(),
                 newest,
-                points,
+                backups,
                 verdict,
             )
         });
@@ -318,24 +318,24 @@ impl StatusText for StatusView {
         }
         for status in shown {
             let newest = match &status.newest {
-                Some(point) => {
-                    let committed = LogTime::from_millis(point.committed_ms);
+                Some(backup) => {
+                    let committed = LogTime::from_millis(backup.committed_ms);
                     [
-                        point.point.clone(),
+                        backup.point.clone(),
                         datetime::local(committed, zone),
                         datetime::age(committed, now),
-                        point.condition().to_owned(),
+                        backup.condition().to_owned(),
                     ]
                 }
                 None => ["none", "-", "-", "-"].map(str::to_owned),
             };
-            let [point, committed, age, proof] = newest;
+            let [backup, committed, age, completeness] = newest;
             rows.push([
                 status.cluster.name.clone(),
-                point,
+                backup,
                 committed,
                 age,
-                proof,
+                completeness,
                 rpo_cell(status, now),
                 if status.verdict.protected { "yes" } else { "no" }.to_owned(),
                 status.cluster.state().to_owned(),
@@ -360,7 +360,7 @@ mod tests {
 
     #[test]
     fn the_backup_age_grows_while_the_log_is_idle() {
-        let point = v1::Point {
+        let backup = v1::Point {
             cluster_name: "harbour".to_owned(),
             sequence: 7,
             committed_ms: 1_000_000,
@@ -369,7 +369,7 @@ mod tests {
         let cluster = v1::Cluster { name: "harbour".to_owned(), ..v1::Cluster::default() };
         let status = v1::ClusterStatus {
             cluster: Some(cluster),
-            newest: Some(point),
+            newest: Some(backup),
             points: 7,
             ..v1::ClusterStatus::default()
         };

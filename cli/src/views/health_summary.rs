@@ -1,7 +1,7 @@
 //! Renders the fleet's problems and the summary of its backup health.
 
+use backup::text::escape::plain;
 use client::fleet::status::health_summary::{HealthProblem, HealthSummary};
-use point::text::escape::plain;
 use proto_types::count;
 
 /// Maximum number of problems shown by default, so that they fit on screen with the summary.
@@ -44,7 +44,7 @@ mod tests {
     const DAY_MS: u64 = 24 * 60 * 60 * 1000;
     const NOW: u64 = 100 * DAY_MS;
 
-    fn point(name: &str, sequence: u64, age_ms: u64, state: v1::ProofState) -> v1::Point {
+    fn backup(name: &str, sequence: u64, age_ms: u64, state: v1::ProofState) -> v1::Point {
         v1::Point {
             cluster_name: name.to_owned(),
             sequence,
@@ -62,11 +62,11 @@ mod tests {
 
     /// Builds a cluster status, with a complete backup of the given age if there is one.
     fn cluster(name: &str, age_ms: Option<u64>) -> v1::ClusterStatus {
-        let proved = age_ms.map(|age_ms| point(name, 1, age_ms, v1::ProofState::Proved));
+        let complete = age_ms.map(|age_ms| backup(name, 1, age_ms, v1::ProofState::Proved));
         v1::ClusterStatus {
             cluster: Some(v1::Cluster { name: name.to_owned(), ..Default::default() }),
-            newest: proved.clone(),
-            newest_proved: proved,
+            newest: complete.clone(),
+            newest_proved: complete,
             ..Default::default()
         }
     }
@@ -89,14 +89,14 @@ mod tests {
             "no findings\n\nall 40 clusters are protected\n"
         );
 
-        let mut unproved = cluster("unproved", Some(3 * DAY_MS));
-        unproved.newest = Some(point("unproved", 2, 0, v1::ProofState::Unproved));
+        let mut incomplete = cluster("unproved", Some(3 * DAY_MS));
+        incomplete.newest = Some(backup("unproved", 2, 0, v1::ProofState::Unproved));
         let mut unseen = cluster("unseen", Some(0));
         unseen.newest_proved.as_mut().unwrap().bucket_bundles = 1;
         let mut revoked = cluster("revoked", None);
         revoked.cluster.as_mut().unwrap().revoked = true;
         let others =
-            [cluster("old", Some(DAY_MS + 1)), unproved, unseen, cluster("new", None), revoked];
+            [cluster("old", Some(DAY_MS + 1)), incomplete, unseen, cluster("new", None), revoked];
         let standing = of(fresh(2).chain(others).collect());
         assert_eq!(
             standing.summary,
@@ -138,7 +138,7 @@ mod tests {
         // The only backup within the RPO is empty.
         let mut emptied = with_rpo(cluster("emptied", Some(4 * HOUR_MS)), HOUR_MS, 0);
         emptied.newest =
-            Some(v1::Point { items: 0, ..point("emptied", 2, 0, v1::ProofState::Proved) });
+            Some(v1::Point { items: 0, ..backup("emptied", 2, 0, v1::ProofState::Proved) });
         let health = of(vec![weekly, cluster("old", Some(25 * HOUR_MS)), hourly, emptied]);
         assert_eq!(
             health.summary,

@@ -2,24 +2,24 @@
 //! described in `docs/reference/json.md`.
 
 mod audit;
+mod backup;
 mod cluster;
 pub(crate) mod diff;
 mod fleet;
 mod health_summary;
-mod point;
 pub(crate) mod policy;
 pub(crate) mod protection;
 pub(crate) mod restore;
 pub(crate) mod undo;
 
 pub use audit::entry_rows;
+pub(crate) use backup::hold_rows;
+pub use backup::{backup_rows, describe_backup, time_skew_warning};
 pub(crate) use cluster::ClusterText;
 pub use cluster::{cluster_rows, revoked_line};
 pub(crate) use fleet::StatusText;
 pub use fleet::finding_rows;
 pub use health_summary::{describe_health, describe_problems};
-pub(crate) use point::hold_rows;
-pub use point::{describe_backup, point_rows, time_skew_warning};
 
 use client::Result;
 pub(crate) use client::datetime::rfc3339_to_local as local;

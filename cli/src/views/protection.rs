@@ -1,5 +1,6 @@
 //! Text output for schedules, RPOs and drills: where they are set, and whether they are met.
 
+use backup::text::escape::plain;
 use client::datetime;
 use client::fleet::policies::setting_changes::SettingChangeView;
 use client::fleet::protection::{
@@ -7,7 +8,6 @@ use client::fleet::protection::{
 };
 use client::name_list::first_names;
 use jiff::tz::TimeZone;
-use point::text::escape::plain;
 use proto_types::{LogTime, count};
 
 use super::local;
@@ -146,7 +146,7 @@ fn last_drill(view: &ProtectionView, zone: &TimeZone) -> String {
 }
 
 fn describe_drill(drill: &LastDrillView, zone: &TimeZone) -> String {
-    let (point, time) = (&drill.point, local(&drill.recorded, zone));
+    let (backup, time) = (&drill.point, local(&drill.recorded, zone));
     let by = drill.user.as_deref().unwrap_or("the agent");
     let result = match &drill.error {
         None => {
@@ -155,7 +155,7 @@ fn describe_drill(drill: &LastDrillView, zone: &TimeZone) -> String {
         }
         Some(error) => format!("failed at {time}: {error}"),
     };
-    format!("{point} {result} (depth {}, run by {by})", drill.depth)
+    format!("{backup} {result} (depth {}, run by {by})", drill.depth)
 }
 
 fn source_rows(view: &ProtectionView, zone: &TimeZone) -> String {

@@ -1,13 +1,13 @@
 //! Text output for the plan and the result of each restore target.
 
-use client::restore::RestoreOutputOptions;
-use client::restore::agent_reinstall::AgentInstallView;
-use point::restore::{
+use backup::restore::{
     ConflictPolicy, ItemDifference, ItemOutcome, ItemReport, PlanTotals, PlanValidation,
     PlannedItemView, RestoreAction, RestorePlan, RestoreTargetOutput, RestoreWrites, SafetyCopy,
     TargetReport, TargetRestore, collapse_skipped,
 };
-use point::text::escape::{self, plain};
+use backup::text::escape::{self, plain};
+use client::restore::RestoreOutputOptions;
+use client::restore::agent_reinstall::AgentInstallView;
 use proto_types::ByteCount;
 
 use super::diff::diff_text;
@@ -201,7 +201,7 @@ const fn outcome_label(outcome: ItemOutcome) -> &'static str {
 
 /// Renders the output that follows the plans: differences, item outcomes and summaries.
 pub(crate) fn end_lines(
-    point: &str,
+    backup: &str,
     plan: &RestorePlan<'_>,
     outputs: &[RestoreTargetOutput],
     asked: RestoreOutputOptions,
@@ -224,7 +224,7 @@ pub(crate) fn end_lines(
         let terminating = part.skipped_terminating().len() as u64;
         if let Some(report) = output.report.as_ref().filter(|_| !asked.is_dry_run) {
             text.push_str(&item_lines(report));
-            text.push_str(&report_lines(point, &destination(part), report, skipped, terminating));
+            text.push_str(&report_lines(backup, &destination(part), report, skipped, terminating));
             let kept = part.extras().iter().filter(|extra| !extra.is_deleted).count() as u64;
             if kept > 0 {
                 let kept = count(kept, "item");
@@ -356,15 +356,15 @@ fn item_lines(report: &TargetReport) -> String {
 
 /// Renders the summary for one target.
 fn report_lines(
-    point: &str,
+    backup: &str,
     to: &str,
     report: &TargetReport,
     skipped: u64,
     terminating: u64,
 ) -> String {
     let saved = match &report.kept {
-        Some(SafetyCopy::Point(point)) => {
-            format!("the overwritten data is saved in backup {}\n", plain(point))
+        Some(SafetyCopy::Backup(backup)) => {
+            format!("the overwritten data is saved in backup {}\n", plain(backup))
         }
         Some(SafetyCopy::File(file)) => format!(
             "the overwritten data is saved, encrypted, in {}; restore it with `strongroom restore --from FILE --to DIR`\n",
@@ -379,7 +379,7 @@ fn report_lines(
     };
     let mut text = format!(
         "restored {} to {}: {} written, {deleted}{} compared{}\n",
-        plain(point),
+        plain(backup),
         plain(to),
         ByteCount::new(report.bytes_written),
         count(report.compared, "item"),

@@ -1,7 +1,7 @@
 //! Tests for the text and JSON output of `strongroom restore`.
 
+use backup::restore::{RestoreRun, RestoreStep};
 use client::restore::TargetsView;
-use point::restore::{RestoreRun, RestoreStep};
 use serde_json::json;
 
 use super::*;
@@ -153,7 +153,7 @@ fn json_of_a_restore_keeps_its_form() {
             cause: Some("absent"),
             changes: vec!["file is made".to_owned()],
             text: None,
-            rendered: point::diff::RenderedChange::default(),
+            rendered: backup::diff::RenderedChange::default(),
         };
         let report =
             TargetReport { items: vec![item], compared: 1, details, ..TargetReport::default() };

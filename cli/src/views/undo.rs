@@ -1,8 +1,8 @@
 //! Text output for the plan and the result of an undo, and for the restores in the journal.
 
+use backup::text::escape::plain;
 use client::restore::{JournaledRestore, UndoAction, UndoReport, UndoTargetView};
 use jiff::tz::TimeZone;
-use point::text::escape::plain;
 
 use super::local;
 use super::restore::conflict_lines;
@@ -25,9 +25,9 @@ pub(crate) fn journal_rows(restores: &[JournaledRestore], zone: &TimeZone) -> St
 }
 
 pub(crate) fn plan_lines(report: &UndoReport, all: bool, zone: &TimeZone) -> String {
-    let JournaledRestore { id, point, started, .. } = &report.restore;
+    let JournaledRestore { id, point: backup, started, .. } = &report.restore;
     let mut text =
-        format!("restore {id} of backup {}, started {}\n", plain(point), local(started, zone));
+        format!("restore {id} of backup {}, started {}\n", plain(backup), local(started, zone));
     text.extend(report.targets.iter().map(|target| target_lines(target, all)));
     text
 }

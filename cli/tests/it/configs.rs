@@ -7,7 +7,7 @@ use crate::{CliRunOutput, run_in};
 const AGENT: &str = "cluster = \"a\"\ncoordinators = [\"127.0.0.1:1\"]\nstate_dir = \".\"\n\
     recovery_key = \"recovery.pub\"\n[tls]\nca = \"c\"\ncertificate = \"c\"\nkey = \"k\"\n\
     [[sources]]\nkind = \"directory\"\npath = \"x\"\n";
-const OPERATOR: &str = "coordinators = [\"127.0.0.1:1\"]\n[tls]\nca = \"c\"\ncertificate = \"c\"\n\
+const USER_CONFIG: &str = "coordinators = [\"127.0.0.1:1\"]\n[tls]\nca = \"c\"\ncertificate = \"c\"\n\
     key = \"k\"\n";
 
 fn run_with_config(directory: &Path, name: &str, text: &str, words: &[&str]) -> CliRunOutput {
@@ -30,7 +30,7 @@ fn config_errors_name_file_line_key_and_remedy() {
         let words = ["coordinator", "run", "--config", "coordinator.toml"];
         run_with_config(directory.path(), "coordinator.toml", text, &words)
     };
-    let operator = |text: &str| {
+    let user = |text: &str| {
         run_with_config(directory.path(), "operator.toml", text, &["--operator-dir", ".", "status"])
     };
     for (ran, expected) in [
@@ -41,13 +41,13 @@ fn config_errors_name_file_line_key_and_remedy() {
         (agent(&AGENT.replace("\"directory\"", "\"tape\"")), &["agent.toml", "tape"]),
         (coordinator("node_idd = 1\n"), &["coordinator.toml", "line 1", "node_idd", "remove"]),
         (coordinator("node_id = 1\n"), &["coordinator.toml", "`name`"]),
-        (operator(&OPERATOR.replace("ca =", "caa =")), &["operator.toml line 3", "caa", "`ca`?"]),
-        (operator("[tls]\n"), &["operator.toml", "`ca`"]),
+        (user(&USER_CONFIG.replace("ca =", "caa =")), &["operator.toml line 3", "caa", "`ca`?"]),
+        (user("[tls]\n"), &["operator.toml", "`ca`"]),
         (
-            operator(&OPERATOR.replace("[\"127.0.0.1:1\"]", "[]")),
+            user(&USER_CONFIG.replace("[\"127.0.0.1:1\"]", "[]")),
             &["operator.toml", "coordinators", "HOST:PORT"],
         ),
-        (operator(&OPERATOR.replace("[\"127.0.0.1:1\"]", "7")), &["operator.toml line 1", "type"]),
+        (user(&USER_CONFIG.replace("[\"127.0.0.1:1\"]", "7")), &["operator.toml line 1", "type"]),
     ] {
         assert_eq!(ran.code, 2, "{}", ran.stderr);
         assert!(ran.stderr.starts_with("error[INVALID_CONFIG]: "), "{}", ran.stderr);
@@ -73,7 +73,7 @@ fn missing_files_are_reported_with_a_fix() {
         assert!(ran.stderr.starts_with("error[INVALID_CONFIG]: "), "{}", ran.stderr);
         assert!(ran.stderr.contains("absent"), "{}", ran.stderr);
     }
-    std::fs::write(directory.path().join("operator.toml"), OPERATOR).unwrap();
+    std::fs::write(directory.path().join("operator.toml"), USER_CONFIG).unwrap();
     let ran = run_in(directory.path(), ["--operator-dir", ".", "status"]);
     assert_eq!(ran.code, 4, "{}", ran.stderr);
     assert!(ran.stderr.contains(" ./c: "), "{}", ran.stderr);

@@ -74,7 +74,7 @@ fn findings_have_unique_entries_with_a_remedy() {
 
 /// Returns the path and non-test code of each agent and coordinator source file.
 fn sources() -> Vec<(String, String)> {
-    let rooms = ["agent/src", "point/src", "sources", "coordinator/src", "coordinator/core/src"];
+    let rooms = ["agent/src", "backup/src", "sources", "coordinator/src", "coordinator/core/src"];
     let rooms =
         [&rooms[..], &["coordinator/messages/src", "proto/types/src/shared_finding_kinds.rs"]]
             .concat();
@@ -96,7 +96,7 @@ fn sources() -> Vec<(String, String)> {
 fn findings_are_raised_only_through_table_entries() {
     // These files define the rows and messages, or convert findings received from other components.
     let by_hand = [
-        "point/src/source/findings.rs",
+        "backup/src/source/findings.rs",
         "coordinator/core/src/codec/commands.rs",
         "coordinator/core/src/command/findings.rs",
         "coordinator/core/src/handlers/findings.rs",

@@ -448,10 +448,10 @@ fn key_recover_gives_keys_that_restore_without_the_cluster() {
         holders.run(&[&verb, more, &three].concat())
     };
     let found = json(&recover(&["--out", "keys"]));
-    let point = &found["recovered"][0];
-    let name = point["point"].as_str().unwrap();
+    let backup = &found["recovered"][0];
+    let name = backup["point"].as_str().unwrap();
     let cluster = name.strip_suffix("@3").unwrap();
-    let kek = point["kek"].as_str().unwrap();
+    let kek = backup["kek"].as_str().unwrap();
     assert_eq!(kek, format!("keys/{name}/kek.key"));
     let directory = holders.at("keys").join(name);
     assert_eq!(names(&directory), ["kek.key", "signing.key"]);

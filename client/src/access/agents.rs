@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use point::keys::access::api_error;
-use point::keys::pin_store::KnownHeads;
+use backup::keys::access::api_error;
+use backup::keys::pin_store::KnownHeads;
 use proto::v1;
 use proto::v1::access_client::AccessClient;
 use proto_types::access::{Acknowledgement, ClusterLeaf, ClusterSet};
@@ -203,7 +203,7 @@ impl Client {
         let mut proofs = Vec::new();
         for cluster in clusters {
             let fetched =
-                point::keys::access::FetchedLog::fetch(self, log.state.head, &cluster.leaf.name);
+                backup::keys::access::FetchedLog::fetch(self, log.state.head, &cluster.leaf.name);
             proofs.extend(fetched.await?.proofs);
         }
         let leaves = |root| proofs.iter().filter(move |it| it.0 == root).map(|it| it.1.clone());

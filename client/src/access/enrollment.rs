@@ -7,8 +7,8 @@
 
 use std::path::{Path, PathBuf};
 
+use backup::text::escape;
 use bundle::RecoveryPublic;
-use point::text::escape;
 use proto::authority::{PrivateKey, certificate_digest, certificate_pem, certificates_of};
 use proto::env::Env;
 use proto::fleet_client::{FleetClient, RetryPolicy};
@@ -22,16 +22,20 @@ use serde::Serialize;
 use crate::access::tokens::enroll::EnrollToken;
 use crate::access::tokens::profile::SsoProfile;
 use crate::connection::config;
-use crate::connection::operator_files::{OperatorFiles, PENDING_TOKEN};
+use crate::connection::user_files::{PENDING_TOKEN, UserFiles};
 use crate::files::staging::StagingDir;
 use crate::{Error, Result};
+
+// Released names.
+#[doc(hidden)]
+pub use self::{UserEnrollment as EnrolledOperator, user as operator};
 
 /// File in the staging directory that holds the key until its certificate is issued.
 pub(crate) const KEY: &str = ".enrol.key";
 
 /// The result of enrolling a user.
 #[derive(Debug, Serialize)]
-pub struct EnrolledOperator {
+pub struct UserEnrollment {
     pub name: String,
     pub role: String,
     /// The fleet name.
@@ -48,11 +52,7 @@ pub struct EnrolledOperator {
 /// Returns `UNAUTHENTICATED` if the server does not match the token's pins, and `ALREADY_EXISTS` if
 /// the directory has other content.
 #[proto::boxed]
-pub async fn operator(
-    token: &EnrollToken,
-    directory: &Path,
-    env: &Env,
-) -> Result<EnrolledOperator> {
+pub async fn user(token: &EnrollToken, directory: &Path, env: &Env) -> Result<UserEnrollment> {
     StagingDir::recover(directory, config::FILE)?;
     let again = directory.join(config::FILE).exists();
     let (answer, verified) = if again {
@@ -69,7 +69,7 @@ pub async fn operator(
         let answer = request(token, &key, v1::EnrolRequest::default(), env).await?;
         let verified = verify_response(token, &answer)?;
         staging.clear_except(&[KEY, PENDING_TOKEN])?;
-        OperatorFiles {
+        UserFiles {
             coordinators: answer.members.iter().map(|member| member.address.clone()).collect(),
             root: &verified.root,
             certificate: &answer.certificate_pem,
@@ -81,10 +81,10 @@ pub async fn operator(
         staging.finish()?;
         (answer, verified)
     };
-    let Principal::Operator { name, role } = verified.principal else {
+    let Principal::User { name, role } = verified.principal else {
         return Err(untrusted_response("a certificate for a different identity"));
     };
-    Ok(EnrolledOperator {
+    Ok(UserEnrollment {
         name,
         role: role.as_str().to_owned(),
         fleet: answer.fleet_name,
@@ -213,7 +213,7 @@ pub(crate) fn verify_pins(
     let identity = Identity::from_certificate(&chain[0])?;
     let named = match &identity.party {
         Principal::Agent(cluster) => cluster.as_bytes()[..] == answer.cluster_id[..],
-        Principal::Operator { name, role } => *name == answer.name && role.as_str() == answer.role,
+        Principal::User { name, role } => *name == answer.name && role.as_str() == answer.role,
         Principal::Coordinator(_) => false,
     };
     if identity.fleet != pins.fleet || !named {

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use backup::keys::pin_store::KnownHeads;
+use backup::text::escape::plain;
 use bundle::SigningKey;
-use point::keys::pin_store::KnownHeads;
-use point::text::escape::plain;
 use proto::v1;
 use proto_types::access::{
     AccessChange, ClusterLeaf, ClusterPrefix, ClusterSet, Grantee, LEAVES_MAX,
@@ -352,7 +352,7 @@ impl Client {
         let clusters = named.select(self.clusters(false).await?)?;
         let leaf = leaf_of(clusters.first().ok_or_else(|| unknown_cluster(cluster))?)?;
         // This only decides whether there is work. The plan verifies the log.
-        let fetched = match point::keys::access::FetchedLog::fetch(self, None, cluster).await {
+        let fetched = match backup::keys::access::FetchedLog::fetch(self, None, cluster).await {
             Err(error) if error.code() == Code::UnsupportedVersion => Default::default(),
             fetched => fetched?,
         };

@@ -2,18 +2,18 @@
 
 use std::collections::BTreeSet;
 
+use backup::keys::access::package_to_wire;
+use backup::keys::rewrap::StoredKeys;
+use backup::store::{BackupInfo, BackupSelector};
+use backup::text::escape::plain;
 use bundle::{KeyPackage, PersonalKey, READER_SECRETS_MAX, ReadKey};
-use point::keys::access::package_to_wire;
-use point::keys::rewrap::StoredKeys;
-use point::point_store::{PointInfo, PointSelector};
-use point::text::escape::plain;
 use proto::v1::access_client::AccessClient;
 use proto::v1::{self, ReadPurpose};
 use proto_types::Code;
 use proto_types::access::{AccessError, ClusterLeaf, PersonalPublicKey};
 
 use super::AccessKeys;
-use crate::backup::lease_point;
+use crate::backup::lease_backup;
 use crate::keyring::access_log::{AccessLog, Tolerance};
 use crate::keyring::recovery::LoadedRecoveryKey;
 use crate::{Client, Error, Result};
@@ -86,7 +86,7 @@ impl Client {
         recovery: &LoadedRecoveryKey,
     ) -> Result<Vec<ReadKey>> {
         let (mut keys, mut seen, mut failed) = (Vec::new(), BTreeSet::new(), None);
-        for info in self.point_infos(&leaves[0].name, None).await? {
+        for info in self.backup_infos(&leaves[0].name, None).await? {
             if info.cluster == leaves[0].id && seen.insert(info.key_bundle) {
                 match self.recover_key_bundle(log, leaves, &info, recovery, &mut keys).await {
                     Err(error) if error.code() == Code::Rollback || error.code().is_retryable() => {
@@ -112,12 +112,12 @@ impl Client {
         &self,
         log: &AccessLog,
         leaves: &[&ClusterLeaf],
-        info: &PointInfo,
+        info: &BackupInfo,
         recovery: &LoadedRecoveryKey,
         keys: &mut Vec<ReadKey>,
     ) -> Result<()> {
-        let (name, selector) = (&leaves[0].name, PointSelector::Sequence(info.sequence));
-        let store = lease_point(self.session(), self.clone(), name, selector, ReadPurpose::Read);
+        let (name, selector) = (&leaves[0].name, BackupSelector::Sequence(info.sequence));
+        let store = lease_backup(self.session(), self.clone(), name, selector, ReadPurpose::Read);
         let stored = StoredKeys::download(&*store.await?).await?;
         let opened = stored
             .open_with_recovery(recovery.secret())

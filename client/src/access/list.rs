@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use point::text::escape::plain;
+use backup::text::escape::plain;
 use proto::v1;
 use proto_types::KeyFingerprint;
 use proto_types::access::ClusterSet;
@@ -12,7 +12,7 @@ use super::UserKeyView;
 use super::agents::{AgentState, ClusterStatus, PendingCluster};
 use super::review::AccessReviewView;
 use super::signers::SignersView;
-use super::users::OperatorView;
+use super::users::UserView;
 use crate::keyring::access_log::Tolerance;
 use crate::selector::Selector;
 use crate::{Client, Error, Result};
@@ -168,7 +168,7 @@ impl Client {
         let pending = clusters.iter().filter_map(pending).collect();
         let (signers, review) =
             (SignersView::of(&log).signers, self.access_review(&clusters).await?);
-        let is_former_admin = |user: &OperatorView| match user.state {
+        let is_former_admin = |user: &UserView| match user.state {
             "enrolled" => !["", "admin"].contains(&&*user.role) || !user.cluster_limit.is_empty(),
             state => state == "revoked",
         };

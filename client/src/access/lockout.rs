@@ -1,6 +1,6 @@
 //! Warns before a grant converts a cluster's keys to a format that older versions cannot read.
 
-use point::text::escape::plain;
+use backup::text::escape::plain;
 
 use super::AccessKeys;
 use super::agents::ClusterStatus;

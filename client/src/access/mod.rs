@@ -23,8 +23,8 @@ mod unrecorded;
 pub mod users;
 mod wait;
 
+use backup::text::escape::plain;
 use bundle::{PersonalKey, SigningKey};
-use point::text::escape::plain;
 use proto::v1;
 use proto::v1::access_client::AccessClient;
 use proto_types::access::PersonalPublicKey;

@@ -1,7 +1,7 @@
 //! Shows and confirms the review of access that is due after the coordinators have lost changes.
 
+use backup::text::escape::plain;
 use coordinator_core::finding_kinds::ACCESS_UNREVIEWED;
-use point::text::escape::plain;
 use proto::v1;
 use proto::v1::access_client::AccessClient;
 use proto::v1::fleet_client::FleetClient;
@@ -9,7 +9,7 @@ use proto_types::Code;
 use serde::Serialize;
 
 use super::agents::ClusterStatus;
-use crate::access::users::OperatorView;
+use crate::access::users::UserView;
 use crate::{Client, Error, Result};
 
 /// The users and clusters that an admin must review together with the grants.
@@ -18,7 +18,7 @@ pub struct AccessReviewView {
     /// Why revocations may have been undone.
     pub reason: String,
     /// The enrolled and invited users who are not revoked. `None` if the caller may not list them.
-    pub users: Option<Vec<OperatorView>>,
+    pub users: Option<Vec<UserView>>,
     /// The clusters that are not revoked.
     pub clusters: Vec<String>,
 }

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use backup::text::escape::plain;
 use bundle::SigningKey;
-use point::text::escape::plain;
 use proto_types::Code;
 use proto_types::access::{AccessChange, PersonalPublicKey};
 use serde::Serialize;

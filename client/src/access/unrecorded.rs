@@ -1,7 +1,7 @@
 //! Warns that a revocation or rotation has not reached the fleet record.
 
+use backup::text::escape::plain;
 use coordinator_core::finding_kinds::{FLEET_RECORD_OUTDATED, FLEET_SUPERSEDED};
-use point::text::escape::plain;
 use proto::v1;
 use proto::v1::fleet_client::FleetClient;
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use point::text::escape::plain;
+use backup::text::escape::plain;
 use proto::v1;
 use proto::v1::enrolment_client::EnrolmentClient;
 use proto_types::{Code, count};
@@ -12,6 +12,10 @@ use crate::access::tokens::clusters::outdated_coordinator_error;
 use crate::datetime::format_millis;
 use crate::selector::Selector;
 use crate::{Client, Error, Result};
+
+// The released name.
+#[doc(hidden)]
+pub use self::UserView as OperatorView;
 
 /// The audit log's action for a new enrollment token.
 const CREATE_TOKEN: &str = "create-enrol-token";
@@ -81,7 +85,7 @@ pub struct SsoUserResetView {
 
 /// An enrolled or invited user.
 #[derive(Debug, Serialize)]
-pub struct OperatorView {
+pub struct UserView {
     pub name: String,
     pub role: String,
     pub state: &'static str,
@@ -98,7 +102,7 @@ pub struct OperatorView {
     pub invited_by: String,
 }
 
-impl OperatorView {
+impl UserView {
     fn of_party(party: &v1::PartyCertificate) -> Self {
         let some = |millis: u64| (millis > 0).then(|| format_millis(millis));
         Self {
@@ -147,7 +151,7 @@ fn require_known(listed: &v1::ListEnrolmentsResponse, name: &str) -> Result<()> 
     let by_identity = listed.parties.iter().find(|it| !name.is_empty() && it.sso_identity == name);
     let suggestion = by_identity
         .map(|party| party.name.as_str())
-        .or_else(|| point::closest_match(name, known))
+        .or_else(|| backup::closest_match(name, known))
         .map(|suggestion| format!("did you mean {}? ", plain(suggestion)));
     let message = format!("user {name:?} not found; nothing was revoked");
     Err(Error::new(Code::NothingMatches, message).with_remedy(format!(
@@ -190,8 +194,12 @@ impl Client {
     }
 
     /// Returns the ID and the purpose of each token that an actor has created, from the audit log.
-    async fn audited_tokens(&self, act: &str, actor: String) -> Result<BTreeMap<String, String>> {
-        let request = v1::ListActsRequest { actor, act: act.to_owned(), ..Default::default() };
+    async fn audited_tokens(
+        &self,
+        action: &str,
+        actor: String,
+    ) -> Result<BTreeMap<String, String>> {
+        let request = v1::ListActsRequest { actor, act: action.to_owned(), ..Default::default() };
         let events = self.audit_pages(request, AUDITED_TOKENS_MAX).await?;
         let accepted = events.iter().filter(|event| event.code.is_none());
         let tokens =
@@ -380,10 +388,10 @@ impl Client {
 
     /// Lists the users, including those who have not enrolled yet.
     #[proto::boxed]
-    pub async fn list_users(&self, stale: bool) -> Result<Vec<OperatorView>> {
+    pub async fn list_users(&self, stale: bool) -> Result<Vec<UserView>> {
         let listed = self.enrollments(stale).await?;
         let parties = listed.parties.iter().filter(|party| party.kind == "operator");
         let invited = listed.tokens.iter().filter(|token| !token.operator.is_empty());
-        Ok(parties.map(OperatorView::of_party).chain(invited.map(OperatorView::of_token)).collect())
+        Ok(parties.map(UserView::of_party).chain(invited.map(UserView::of_token)).collect())
     }
 }

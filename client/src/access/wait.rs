@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use point::text::escape::plain;
+use backup::text::escape::plain;
 use proto_types::ClusterId;
 use proto_types::access::ClusterLeaf;
 

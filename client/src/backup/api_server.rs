@@ -4,13 +4,13 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex};
 
+use backup::OpenedBackup;
+use backup::diff::ItemPlaintext;
+use backup::history::HistoryReader;
+use backup::items::document::SecretDisplay;
+use backup::store::BackupSelector;
+use backup::text::escape::plain;
 use futures::StreamExt;
-use point::OpenedPoint;
-use point::diff::ItemPlaintext;
-use point::history::HistoryReader;
-use point::items::document::SecretDisplay;
-use point::point_store::PointSelector;
-use point::text::escape::plain;
 use proto::serving::loopback::{HttpExchange, HttpResponse, LoopbackServer};
 use proto::v1::ReadPurpose;
 use proto_types::{Code, LogTime, count, lock};
@@ -22,7 +22,7 @@ use tokio::sync::{Semaphore, mpsc};
 use crate::backup::items::browse::warn_about_backup;
 use crate::backup::store::reader::backup_id;
 use crate::backup::{
-    BackupLocation, BackupRef, PointKey, TrustView, open_export_file, point_not_found_at,
+    BackupKey, BackupLocation, BackupRef, TrustView, backup_not_found_at, open_export_file,
 };
 use crate::name_list::first_names;
 use crate::{Error, Result, Session};
@@ -62,7 +62,7 @@ impl BackupApiServer {
     pub async fn start(
         session: &Session,
         location: &BackupLocation,
-        key: &PointKey,
+        key: &BackupKey,
         options: &ApiServerOptions,
     ) -> Result<Self> {
         let (mut repository, mut newest_keys) = (None, BTreeSet::new());
@@ -74,9 +74,9 @@ impl BackupApiServer {
                 let repository = repository.insert(session.repository()?);
                 let located = repository.locate(cluster, *selector, ReadPurpose::Read).await;
                 let located =
-                    located.map_err(|error| point_not_found_at(error, cluster, at.as_ref()))?;
+                    located.map_err(|error| backup_not_found_at(error, cluster, at.as_ref()))?;
                 let opened = located.open(key, session).await?;
-                if !options.include_secrets && !matches!(selector, PointSelector::Newest) {
+                if !options.include_secrets && !matches!(selector, BackupSelector::Newest) {
                     let sequence = Some(opened.info().sequence);
                     let backup = BackupRef { cluster: cluster.clone(), sequence };
                     newest_keys =
@@ -156,7 +156,7 @@ impl BackupApiServer {
 }
 
 /// Returns the requested source, or else the only one with Kubernetes objects.
-fn choose_source<'a>(opened: &'a OpenedPoint, requested: Option<&str>) -> Result<&'a str> {
+fn choose_source<'a>(opened: &'a OpenedBackup, requested: Option<&str>) -> Result<&'a str> {
     let (backup, sources) = (backup_id(opened.info()), object_sources(&opened.manifest().items));
     let names = plain(&Vec::from_iter(sources.iter().copied()).join(", "));
     let mut matching = sources.iter().filter(|name| requested.is_none_or(|it| it == **name));
@@ -195,7 +195,7 @@ impl ContentCache {
 }
 
 struct ObjectReader {
-    opened: OpenedPoint,
+    opened: OpenedBackup,
     api: Arc<BackupApi>,
     cache: Mutex<ContentCache>,
     permits: Semaphore,

@@ -2,13 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
-use point::export::write_export;
-use point::point_store::{PointSelector, ProofInfo};
-use point::text::stored_text;
+use backup::export::write_export;
+use backup::store::{BackupSelector, SourceStatusInfo};
+use backup::text::stored_text;
 use proto::v1::ReadPurpose;
 use serde::Serialize;
 
-use super::{Repository, point_not_found_at, status_word};
+use super::{Repository, backup_not_found_at, status_word};
 use crate::datetime::TimeArgument;
 use crate::{Client, Result};
 
@@ -27,7 +27,7 @@ impl Client {
     pub async fn export_backup(
         &self,
         cluster: &str,
-        selector: PointSelector,
+        selector: BackupSelector,
         at: Option<&TimeArgument>,
         out: &Path,
     ) -> Result<ExportView> {
@@ -41,26 +41,31 @@ impl Repository {
     pub async fn export_backup(
         &self,
         cluster: &str,
-        selector: PointSelector,
+        selector: BackupSelector,
         at: Option<&TimeArgument>,
         out: &Path,
     ) -> Result<ExportView> {
         let session = self.session();
         let found = self.locate(cluster, selector, ReadPurpose::Export).await;
-        let found = found.map_err(|error| point_not_found_at(error, cluster, at))?;
-        let info = found.store.point();
-        let point = format!("{cluster}@{}", info.sequence);
-        for proof in info.proofs.iter().filter(|proof| proof.state != "proved") {
-            let ProofInfo { source, state, reason } = proof;
+        let found = found.map_err(|error| backup_not_found_at(error, cluster, at))?;
+        let info = found.store.backup();
+        let backup = format!("{cluster}@{}", info.sequence);
+        for status in info.proofs.iter().filter(|status| status.state != "proved") {
+            let SourceStatusInfo { source, state, reason } = status;
             let (status, reason) = (status_word(state), stored_text::reason(reason));
             session
                 .observer()
-                .warn(&format!("source {source} has the status {status} in {point}: {reason}"));
+                .warn(&format!("source {source} has the status {status} in {backup}: {reason}"));
         }
         let (bar, progress) = session.byte_progress();
         let written = write_export(&found.store, out, session.env(), progress).await;
         bar.finish();
         let written = written?;
-        Ok(ExportView { point, file: written.path, bytes: written.bytes, bundles: written.bundles })
+        Ok(ExportView {
+            point: backup,
+            file: written.path,
+            bytes: written.bytes,
+            bundles: written.bundles,
+        })
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use proto::v1;
 use proto::v1::acts_client::ActsClient;
-use proto_types::{LogTime, PointName};
+use proto_types::{BackupId, LogTime};
 use serde::Serialize;
 
 use super::info::time;
@@ -25,8 +25,8 @@ pub struct HoldView {
 impl Client {
     /// Protects a backup from deletion until a time. A hold cannot be shortened or removed.
     #[proto::boxed]
-    pub async fn hold_backup(&self, backup: &PointName, until: LogTime) -> Result<HoldView> {
-        let PointName { cluster, sequence } = backup;
+    pub async fn hold_backup(&self, backup: &BackupId, until: LogTime) -> Result<HoldView> {
+        let BackupId { cluster, sequence } = backup;
         let request = v1::HoldPointRequest {
             write_id: Some(self.next_write_id()),
             cluster_name: cluster.clone(),

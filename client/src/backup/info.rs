@@ -1,7 +1,7 @@
 //! The serializable summary of one backup: its ID, times, size and the status of each source.
 
-use point::point_store::{PointInfo, ProofInfo};
-use point::text::stored_text;
+use backup::store::{BackupInfo, SourceStatusInfo};
+use backup::text::stored_text;
 use proto::v1;
 use proto_types::LogTime;
 use serde::Serialize;
@@ -10,7 +10,7 @@ use crate::datetime;
 
 /// A backup.
 #[derive(Debug, Clone, Serialize)]
-pub struct PointView {
+pub struct BackupView {
     /// The backup ID: `CLUSTER@SEQUENCE`.
     pub point: String,
     /// The cluster's name.
@@ -33,7 +33,7 @@ pub struct PointView {
     /// Whether every source is complete and all required bundles are available.
     pub proved: bool,
     /// The status of each source.
-    pub proofs: Vec<ProofView>,
+    pub proofs: Vec<SourceStatusView>,
     /// Number of items.
     pub items: u64,
     /// Plaintext size of the items, in bytes.
@@ -75,7 +75,7 @@ pub struct PointView {
 
 /// The backup status of one source.
 #[derive(Debug, Clone, Serialize)]
-pub struct ProofView {
+pub struct SourceStatusView {
     /// Kind of the source.
     pub source: String,
     /// `proved`, `unproved` or `failed`.
@@ -101,48 +101,50 @@ pub struct BundleView {
     pub in_log: bool,
 }
 
-impl From<&v1::Point> for PointView {
-    fn from(point: &v1::Point) -> Self {
-        let proofs: Vec<ProofView> = point.proofs.iter().map(ProofView::from).collect();
+impl From<&v1::Point> for BackupView {
+    fn from(backup: &v1::Point) -> Self {
+        let source_statuses: Vec<SourceStatusView> =
+            backup.proofs.iter().map(SourceStatusView::from).collect();
         Self {
-            point: format!("{}@{}", point.cluster_name, point.sequence),
-            cluster: point.cluster_name.clone(),
-            cluster_id: hex::encode(&point.cluster_id),
-            sequence: point.sequence,
-            committed: time(point.committed_ms),
-            committed_ms: point.committed_ms,
-            taken: time(point.taken_ms),
-            taken_ms: point.taken_ms,
-            epoch: point.epoch,
-            lineage: point.lineage,
-            proved: proofs.iter().all(|proof| proof.state == "proved")
-                && point.absent_bundles == 0
-                && (point.bucket_bundles == 0 || point.bucket_seen_ms > 0),
-            proofs,
-            items: point.items,
-            logical_bytes: point.logical_bytes,
-            added_bytes: point.added_bytes,
-            unchanged: point.unchanged,
-            full: point.base_manifest_id.is_empty(),
-            manifest: non_empty_hex(&point.manifest_id),
-            base_manifest: non_empty_hex(&point.base_manifest_id),
-            key_bundle: non_empty_hex(&point.key_bundle_id),
-            wraps: non_empty_hex(&point.wraps_id),
-            absent_bundles: point.absent_bundles,
-            unreadable_bundles: point.unreadable_bundles,
-            bucket_bundles: point.bucket_bundles,
-            bucket_seen: (point.bucket_seen_ms > 0).then(|| time(point.bucket_seen_ms)),
-            log_index: Some(point.log_index),
+            point: format!("{}@{}", backup.cluster_name, backup.sequence),
+            cluster: backup.cluster_name.clone(),
+            cluster_id: hex::encode(&backup.cluster_id),
+            sequence: backup.sequence,
+            committed: time(backup.committed_ms),
+            committed_ms: backup.committed_ms,
+            taken: time(backup.taken_ms),
+            taken_ms: backup.taken_ms,
+            epoch: backup.epoch,
+            lineage: backup.lineage,
+            proved: source_statuses.iter().all(|status| status.state == "proved")
+                && backup.absent_bundles == 0
+                && (backup.bucket_bundles == 0 || backup.bucket_seen_ms > 0),
+            proofs: source_statuses,
+            items: backup.items,
+            logical_bytes: backup.logical_bytes,
+            added_bytes: backup.added_bytes,
+            unchanged: backup.unchanged,
+            full: backup.base_manifest_id.is_empty(),
+            manifest: non_empty_hex(&backup.manifest_id),
+            base_manifest: non_empty_hex(&backup.base_manifest_id),
+            key_bundle: non_empty_hex(&backup.key_bundle_id),
+            wraps: non_empty_hex(&backup.wraps_id),
+            absent_bundles: backup.absent_bundles,
+            unreadable_bundles: backup.unreadable_bundles,
+            bucket_bundles: backup.bucket_bundles,
+            bucket_seen: (backup.bucket_seen_ms > 0).then(|| time(backup.bucket_seen_ms)),
+            log_index: Some(backup.log_index),
             safety_file: false,
-            bundles: point.bundles.iter().map(BundleView::from).collect(),
+            bundles: backup.bundles.iter().map(BundleView::from).collect(),
         }
     }
 }
 
 /// Converts the backup metadata in an export, which has neither bundle holders nor a log index.
-impl From<&PointInfo> for PointView {
-    fn from(info: &PointInfo) -> Self {
-        let proofs: Vec<ProofView> = info.proofs.iter().map(ProofView::from).collect();
+impl From<&BackupInfo> for BackupView {
+    fn from(info: &BackupInfo) -> Self {
+        let source_statuses: Vec<SourceStatusView> =
+            info.proofs.iter().map(SourceStatusView::from).collect();
         Self {
             point: format!("{}@{}", info.cluster_name, info.sequence),
             cluster: info.cluster_name.clone(),
@@ -154,8 +156,8 @@ impl From<&PointInfo> for PointView {
             taken_ms: info.taken_ms.as_millis(),
             epoch: info.epoch.get(),
             lineage: info.lineage,
-            proved: proofs.iter().all(|proof| proof.state == "proved"),
-            proofs,
+            proved: source_statuses.iter().all(|status| status.state == "proved"),
+            proofs: source_statuses,
             items: info.items,
             logical_bytes: info.logical_bytes,
             added_bytes: info.added_bytes,
@@ -196,26 +198,26 @@ pub fn status_word(state: &str) -> &'static str {
     }
 }
 
-impl From<&ProofInfo> for ProofView {
-    fn from(proof: &ProofInfo) -> Self {
-        let state = match proof.state.as_str() {
+impl From<&SourceStatusInfo> for SourceStatusView {
+    fn from(status: &SourceStatusInfo) -> Self {
+        let state = match status.state.as_str() {
             "proved" => "proved",
             "failed" => "failed",
             _ => "unproved",
         };
-        Self { source: proof.source.clone(), state, reason: stored_text::reason(&proof.reason) }
+        Self { source: status.source.clone(), state, reason: stored_text::reason(&status.reason) }
     }
 }
 
-impl From<&v1::SourceProof> for ProofView {
-    fn from(proof: &v1::SourceProof) -> Self {
-        let state = match proof.state() {
+impl From<&v1::SourceProof> for SourceStatusView {
+    fn from(status: &v1::SourceProof) -> Self {
+        let state = match status.state() {
             v1::ProofState::Proved => "proved",
             v1::ProofState::Failed => "failed",
             // Treat an unknown state from a newer coordinator as incomplete.
             v1::ProofState::Unproved | v1::ProofState::Unspecified => "unproved",
         };
-        Self { source: proof.source.clone(), state, reason: stored_text::reason(&proof.reason) }
+        Self { source: status.source.clone(), state, reason: stored_text::reason(&status.reason) }
     }
 }
 
@@ -232,7 +234,7 @@ impl From<&v1::BundleInfo> for BundleView {
     }
 }
 
-impl PointView {
+impl BackupView {
     /// Returns the backup type in one word.
     pub const fn backup_type(&self) -> &'static str {
         match (self.unchanged, self.full) {
@@ -248,7 +250,7 @@ impl PointView {
             "damaged"
         } else if self.unreadable_bundles > 0 {
             "unreadable"
-        } else if self.proofs.iter().any(|proof| proof.state == "failed") {
+        } else if self.proofs.iter().any(|status| status.state == "failed") {
             "failed"
         } else if self.is_bucket_unchecked() {
             "unchecked"

@@ -8,9 +8,9 @@ use std::collections::{HashMap, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
+use backup::source::loss::Comparison;
+use backup::store::BackupInfo;
 use bundle::{Item, Piece};
-use point::point_store::PointInfo;
-use point::source::loss::Comparison;
 use proto::v1;
 use proto_types::LogTime;
 
@@ -75,7 +75,7 @@ impl LossSpans {
         self.0.iter().map(|span| span.0).min()
     }
 
-    pub(crate) fn state(&self, backup: &PointInfo, contents: Arc<PartContents>) -> PartState {
+    pub(crate) fn state(&self, backup: &BackupInfo, contents: Arc<PartContents>) -> PartState {
         let number = backup.sequence.get();
         let is_within =
             |(first, end): &(u64, Option<u64>)| (*first..end.unwrap_or(u64::MAX)).contains(&number);

@@ -6,7 +6,7 @@ use proto::v1;
 use proto::v1::catalog_client::CatalogClient;
 use serde::Serialize;
 
-use super::PointView;
+use super::BackupView;
 use crate::selector::Selector;
 use crate::{Client, Result};
 
@@ -30,7 +30,7 @@ pub struct ListOptions {
 #[derive(Debug, Serialize)]
 pub struct BackupList {
     /// Newest first.
-    pub backups: Vec<PointView>,
+    pub backups: Vec<BackupView>,
     /// The selected clusters that can no longer commit backups.
     pub revoked_clusters: Vec<String>,
 }
@@ -58,21 +58,21 @@ impl Client {
         };
         let listed =
             fetch_listing(self, request, names.as_ref(), limit.unwrap_or(u64::MAX)).await?;
-        let backups = listed.points.iter().map(PointView::from).collect();
+        let backups = listed.backups.iter().map(BackupView::from).collect();
         Ok(BackupList { backups, revoked_clusters: listed.revoked })
     }
 }
 
-struct PointListing {
-    points: Vec<v1::Point>,
+struct BackupListing {
+    backups: Vec<v1::Point>,
     /// Revoked clusters, which can no longer commit backups.
     revoked: Vec<String>,
 }
 
 /// Returns all backups of `cluster`, newest first.
-pub(crate) async fn points(client: &Client, cluster: &str) -> Result<Vec<v1::Point>> {
+pub(crate) async fn backups(client: &Client, cluster: &str) -> Result<Vec<v1::Point>> {
     let request = v1::ListPointsRequest { cluster_name: cluster.to_owned(), ..Default::default() };
-    Ok(fetch_listing(client, request, None, u64::MAX).await?.points)
+    Ok(fetch_listing(client, request, None, u64::MAX).await?.backups)
 }
 
 /// Lists backups and revoked clusters. `names` are the clusters that the selector matches, and are
@@ -82,18 +82,18 @@ async fn fetch_listing(
     mut request: v1::ListPointsRequest,
     names: Option<&BTreeSet<String>>,
     limit: u64,
-) -> Result<PointListing> {
+) -> Result<BackupListing> {
     let is_selected = |name: &String| names.is_none_or(|names| names.contains(name));
     let mut left = limit;
-    let mut listed = PointListing { points: Vec::new(), revoked: Vec::new() };
+    let mut listed = BackupListing { backups: Vec::new(), revoked: Vec::new() };
     request.page_size = limit;
     while left > 0 {
         let mut page =
             rpc!(client, "listing backups", CatalogClient::list_points, request.clone()).await?;
-        page.points.retain(|point| is_selected(&point.cluster_name));
+        page.points.retain(|backup| is_selected(&backup.cluster_name));
         page.points.truncate(usize::try_from(left).unwrap_or(usize::MAX));
         left -= page.points.len() as u64;
-        listed.points.extend(page.points);
+        listed.backups.extend(page.points);
         listed.revoked = page.revoked_clusters.into_iter().filter(is_selected).collect();
         if page.next_page_token.is_empty() {
             break;

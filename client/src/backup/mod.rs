@@ -27,7 +27,7 @@ pub(crate) mod store;
 mod trust;
 mod verify;
 
-pub use point::items::content_query::ContentQuery;
+pub use backup::items::content_query::ContentQuery;
 
 pub use self::api_server::{ApiServerOptions, BackupApiServer};
 pub use self::compare::changes::{
@@ -45,7 +45,7 @@ pub use self::compare::history::{
 pub use self::export::ExportView;
 pub use self::hold::HoldView;
 pub(crate) use self::info::non_empty_hex;
-pub use self::info::{BundleView, PointView, ProofView, status_word};
+pub use self::info::{BackupView, BundleView, SourceStatusView, status_word};
 pub use self::items::browse::{BackupBrowser, ItemDiff, ItemText, SearchResult};
 pub use self::items::filter::{DiffOptions, ItemFilter, NameFilter};
 pub use self::items::id::ItemId;
@@ -59,10 +59,10 @@ pub use self::offline::{
     export_offline,
 };
 pub use self::show::{ShowOptions, ShowView, show};
-pub use self::store::open::{BackupLocation, PointKey};
+pub use self::store::open::{BackupKey, BackupLocation};
 pub(crate) use self::store::open::{
-    LocatedPoint, find_backup, lease_point, open_export_file, open_safety_file, point_not_found_at,
-    require_intact,
+    LocatedBackup, backup_not_found_at, find_backup, lease_backup, open_export_file,
+    open_safety_file, require_intact,
 };
 pub use self::store::reader::{BackupRef, gaps_note};
 pub use self::store::repository::Repository;
@@ -72,3 +72,7 @@ pub use self::verify::{
 };
 pub use crate::connection::bucket_reader::BucketReader;
 pub use crate::datetime::TimeArgument;
+
+// Released names.
+#[doc(hidden)]
+pub use self::{BackupKey as PointKey, BackupView as PointView, SourceStatusView as ProofView};

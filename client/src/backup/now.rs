@@ -2,13 +2,13 @@
 
 use std::path::Path;
 
-use point::text::escape::plain;
+use backup::text::escape::plain;
 use proto::v1::local_agent_client::LocalAgentClient;
 use proto::{ApiError, v1};
 use proto_types::Code;
 use serde::Serialize;
 
-use super::PointView;
+use super::BackupView;
 use crate::{Error, ProgressUnit, Result, Session};
 
 /// Options for [`request_backup`].
@@ -23,7 +23,7 @@ pub struct BackupOptions {
 /// A backup that an agent has just committed.
 #[derive(Debug, Serialize)]
 pub struct BackupReport {
-    pub backup: PointView,
+    pub backup: BackupView,
     /// The reason why the backup is incomplete, or empty if it is complete.
     pub incomplete: String,
     /// Whether only one coordinator acknowledged it, although a second could have confirmed it.
@@ -52,7 +52,7 @@ pub async fn request_backup(
     let answer = LocalAgentClient::new(channel).backup_now(request).await;
     let mut stream = answer.map_err(agent_error)?.into_inner();
     let bar = session.observer().start_progress(ProgressUnit::Bytes);
-    let (mut point, mut incomplete) = (None, String::new());
+    let (mut backup, mut incomplete) = (None, String::new());
     let (mut waits, mut unconfirmed) = (false, false);
     while let Some(progress) = stream.message().await.map_err(agent_error)? {
         bar.update(&plain(&progress.phase), progress.bytes_done, progress.bytes_total);
@@ -68,11 +68,11 @@ pub async fn request_backup(
             bar.note(&line);
         }
         unconfirmed = progress.unconfirmed;
-        point = progress.point.or(point);
+        backup = progress.point.or(backup);
         incomplete = progress.incomplete;
     }
     bar.finish();
-    let backup = PointView::from(&point.ok_or_else(agent_exited)?);
+    let backup = BackupView::from(&backup.ok_or_else(agent_exited)?);
     Ok(BackupReport { backup, incomplete, unconfirmed })
 }
 

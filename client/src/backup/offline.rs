@@ -4,17 +4,17 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use backup::export::write_export;
+use backup::store::BackupInfo;
 use coordinator::maintenance::offline::{
-    OfflineDataDir, OfflineDataDirSummary, OfflinePoint, OfflinePointSelection,
-    OfflinePointSelector,
+    OfflineBackup, OfflineBackupSelection, OfflineBackupSelector, OfflineDataDir,
+    OfflineDataDirSummary,
 };
-use point::export::write_export;
-use point::point_store::PointInfo;
-use proto_types::{Code, LogTime, PointName};
+use proto_types::{BackupId, Code, LogTime};
 use serde::Serialize;
 
-use super::offline_store::OfflinePointStore;
-use crate::backup::point_not_found_at;
+use super::offline_store::OfflineBackupStore;
+use crate::backup::backup_not_found_at;
 use crate::datetime::TimeArgument;
 use crate::{Error, Result, Session, datetime};
 
@@ -22,7 +22,7 @@ use crate::{Error, Result, Session, datetime};
 #[derive(Debug, Clone, Default)]
 pub struct OfflineExportRequest {
     /// Exactly this backup.
-    pub point: Option<PointName>,
+    pub point: Option<BackupId>,
     /// Only this cluster.
     pub cluster: Option<String>,
     /// The newest backup at or before this time.
@@ -94,7 +94,7 @@ pub struct MissingBundleView {
 }
 
 /// The backups to export, with one entry per cluster.
-type OfflineExportSelection = Vec<(String, OfflinePointSelector)>;
+type OfflineExportSelection = Vec<(String, OfflineBackupSelector)>;
 
 /// Exports backups from the data directory of a stopped coordinator, without modifying it.
 #[proto::boxed]
@@ -107,7 +107,7 @@ pub async fn export_offline(
     let opened = directory.to_owned();
     let offline =
         session.env().blocking("open a data directory", move || OfflineDataDir::open(&opened));
-    let offline = Arc::new(offline.await.map_err(point::export::ExportError::from)??);
+    let offline = Arc::new(offline.await.map_err(backup::export::ExportError::from)??);
     let wanted = select_backups(&offline, options, at.as_ref().map(|at| at.time));
     let about = offline.summary().clone();
     for problem in &about.problems {
@@ -120,14 +120,14 @@ pub async fn export_offline(
         let name = cluster.clone();
         let choosing =
             session.env().blocking("inspect bundles", move || reader.choose(&name, which));
-        let chosen = match choosing.await.map_err(point::export::ExportError::from)? {
+        let chosen = match choosing.await.map_err(backup::export::ExportError::from)? {
             Ok(chosen) => chosen,
             // When exporting all clusters, some may have no backup yet.
             Err(error) if error.code() == Code::PointNotFound && !options.is_single_cluster() => {
                 session.observer().warn(error.message());
                 continue;
             }
-            Err(error) => return Err(point_not_found_at(error.into(), &cluster, at.as_ref())),
+            Err(error) => return Err(backup_not_found_at(error.into(), &cluster, at.as_ref())),
         };
         if chosen.complete.is_empty() {
             view.failed.push(chosen.incomplete.first().map_or(cluster, name_of));
@@ -149,11 +149,11 @@ fn select_backups(
     options: &OfflineExportRequest,
     at: Option<LogTime>,
 ) -> OfflineExportSelection {
-    if let Some(PointName { cluster, sequence }) = &options.point {
-        return vec![(cluster.clone(), OfflinePointSelector::Sequence(*sequence))];
+    if let Some(BackupId { cluster, sequence }) = &options.point {
+        return vec![(cluster.clone(), OfflineBackupSelector::Sequence(*sequence))];
     }
     let which =
-        if options.all { OfflinePointSelector::All } else { OfflinePointSelector::Newest(at) };
+        if options.all { OfflineBackupSelector::All } else { OfflineBackupSelector::Newest(at) };
     match &options.cluster {
         Some(cluster) => vec![(cluster.clone(), which)],
         None => offline.clusters().into_iter().map(|name| (name, which)).collect(),
@@ -171,7 +171,7 @@ impl ExportDestination {
     fn of(options: &OfflineExportRequest, wanted: &OfflineExportSelection) -> Result<Self> {
         let out = options.out.clone();
         let is_one = options.is_single_cluster()
-            && wanted.iter().all(|(_, which)| *which != OfflinePointSelector::All);
+            && wanted.iter().all(|(_, which)| *which != OfflineBackupSelector::All);
         if is_one && !out.is_dir() {
             return Ok(Self::File(out));
         }
@@ -179,7 +179,7 @@ impl ExportDestination {
         Ok(Self::Directory(out))
     }
 
-    fn path(&self, info: &PointInfo) -> PathBuf {
+    fn path(&self, info: &BackupInfo) -> PathBuf {
         match self {
             Self::File(file) => file.clone(),
             Self::Directory(directory) => {
@@ -191,16 +191,16 @@ impl ExportDestination {
 
 async fn write(
     offline: &Arc<OfflineDataDir>,
-    chosen: &OfflinePointSelection,
+    chosen: &OfflineBackupSelection,
     into: &ExportDestination,
     view: &mut OfflineView,
     session: &Session,
 ) -> Result<()> {
     for found in &chosen.complete {
-        let info = PointInfo::from_wire(offline.summary().fleet, found.point.clone())?;
+        let info = BackupInfo::from_wire(offline.summary().fleet, found.point.clone())?;
         let file = into.path(&info);
         let committed = info.committed_ms;
-        let store = Arc::new(OfflinePointStore::new(offline.clone(), info, session.env().clone()));
+        let store = Arc::new(OfflineBackupStore::new(offline.clone(), info, session.env().clone()));
         let (bar, progress) = session.byte_progress();
         let written = write_export(&(store as _), &file, session.env(), progress).await;
         bar.finish();
@@ -220,12 +220,12 @@ async fn write(
     Ok(())
 }
 
-fn name_of(found: &OfflinePoint) -> String {
+fn name_of(found: &OfflineBackup) -> String {
     format!("{}@{}", found.point.cluster_name, found.point.sequence)
 }
 
-impl From<&OfflinePoint> for IncompleteView {
-    fn from(found: &OfflinePoint) -> Self {
+impl From<&OfflineBackup> for IncompleteView {
+    fn from(found: &OfflineBackup) -> Self {
         let committed = LogTime::from_millis(found.point.committed_ms);
         let lacks = found.lacks.iter().map(|lack| MissingBundleView {
             id: lack.bundle.to_string(),

@@ -1,34 +1,34 @@
-//! A `PointStore` that reads a backup from the data directory of a stopped coordinator.
+//! A `BackupStore` that reads a backup from the data directory of a stopped coordinator.
 
 use std::sync::Arc;
 
+use backup::export::ExportError;
+use backup::store::{BackupInfo, BackupStore, RecencyClaim, StoreError};
 use bytes::Bytes;
 use coordinator::maintenance::offline::OfflineDataDir;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
-use point::export::ExportError;
-use point::point_store::{PointInfo, PointStore, RecencyClaim, StoreError};
 use proto::env::{BoxFuture, Env};
 use proto_types::BundleId;
 
 const CHUNK_BYTES: u64 = 1 << 20;
 
 /// One backup in an [`OfflineDataDir`] data directory, with all of its bundles present.
-pub(crate) struct OfflinePointStore {
+pub(crate) struct OfflineBackupStore {
     offline: Arc<OfflineDataDir>,
-    info: PointInfo,
+    info: BackupInfo,
     env: Env,
 }
 
-impl OfflinePointStore {
+impl OfflineBackupStore {
     /// The caller must have verified that all of the backup's bundles are intact.
-    pub(crate) const fn new(offline: Arc<OfflineDataDir>, info: PointInfo, env: Env) -> Self {
+    pub(crate) const fn new(offline: Arc<OfflineDataDir>, info: BackupInfo, env: Env) -> Self {
         Self { offline, info, env }
     }
 }
 
-impl PointStore for OfflinePointStore {
-    fn point(&self) -> &PointInfo {
+impl BackupStore for OfflineBackupStore {
+    fn backup(&self) -> &BackupInfo {
         &self.info
     }
 

@@ -1,14 +1,14 @@
 //! The details of one backup. Listing its items needs a key.
 
-use point::inspect::{self, ItemListing};
-use point::point_store::PointSelector;
+use backup::inspect::{self, ItemListing};
+use backup::store::BackupSelector;
 use proto::v1;
 use proto::v1::catalog_client::CatalogClient;
 use proto::v1::get_point_request::Which;
 use serde::Serialize;
 
 use super::items::filter::ObjectSelection;
-use super::{BackupLocation, ItemFilter, PointKey, PointView, TrustView, require_intact};
+use super::{BackupKey, BackupLocation, BackupView, ItemFilter, TrustView, require_intact};
 use crate::selector::Selector;
 use crate::{Client, Error, Result, Session};
 
@@ -16,7 +16,7 @@ use crate::{Client, Error, Result, Session};
 #[derive(Default)]
 pub struct ShowOptions<'a> {
     /// Decrypts the backup to list its items.
-    pub key: Option<&'a PointKey>,
+    pub key: Option<&'a BackupKey>,
     pub items: ItemFilter,
     /// Only Kubernetes objects with these labels.
     pub labels: Selector,
@@ -26,7 +26,7 @@ pub struct ShowOptions<'a> {
 #[derive(Serialize)]
 pub struct ShowView {
     #[serde(flatten)]
-    pub point: PointView,
+    pub point: BackupView,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub trust: Option<TrustView>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -58,20 +58,20 @@ pub async fn show(
         (trust, damage) = (Some(TrustView::of(&opened)), require_intact(&opened).err());
         // A newer backup may have been committed since.
         if let BackupLocation::Fleet { selector, .. } = &mut backup {
-            *selector = PointSelector::Sequence(opened.info().sequence);
+            *selector = BackupSelector::Sequence(opened.info().sequence);
         }
     }
-    let point = match &backup {
+    let backup = match &backup {
         BackupLocation::Fleet { cluster, selector, .. } => {
             session.repository()?.get_backup(cluster, *selector).await?
         }
         BackupLocation::File { .. } => {
             let found = backup.find(session).await?;
             let safety_file = found.store.is_safety_file();
-            PointView { safety_file, ..PointView::from(found.store.point()) }
+            BackupView { safety_file, ..BackupView::from(found.store.backup()) }
         }
     };
-    Ok(ShowView { point, trust, contents, damage })
+    Ok(ShowView { point: backup, trust, contents, damage })
 }
 
 impl Client {
@@ -81,25 +81,25 @@ impl Client {
     pub async fn resolve_backup(
         &self,
         cluster: &str,
-        selector: PointSelector,
-        keys: &[PointKey],
-    ) -> Result<(PointView, usize)> {
+        selector: BackupSelector,
+        keys: &[BackupKey],
+    ) -> Result<(BackupView, usize)> {
         let index = self.repository().choose_key(cluster, selector, keys).await?;
         let opened = self.open_backup((cluster, selector), &keys[index..=index]).await?;
         TrustView::of(&opened).warn(self.observer());
-        Ok((PointView::from(opened.info()), index))
+        Ok((BackupView::from(opened.info()), index))
     }
 
     /// Fetches the backup's catalog entry, including the coordinators that store each bundle.
     #[proto::boxed]
-    pub async fn get_backup(&self, cluster: &str, selector: PointSelector) -> Result<PointView> {
+    pub async fn get_backup(&self, cluster: &str, selector: BackupSelector) -> Result<BackupView> {
         let which = Some(match selector {
-            PointSelector::Newest => Which::Newest(true),
-            PointSelector::Sequence(number) => Which::Sequence(number.get()),
-            PointSelector::At(time) => Which::AtMs(time.as_millis()),
+            BackupSelector::Newest => Which::Newest(true),
+            BackupSelector::Sequence(number) => Which::Sequence(number.get()),
+            BackupSelector::At(time) => Which::AtMs(time.as_millis()),
         });
         let request = v1::GetPointRequest { cluster_name: cluster.to_owned(), which, stale: false };
         let answer = rpc!(self, "looking up the backup", CatalogClient::get_point, request).await?;
-        Ok(PointView::from(&answer.point.unwrap_or_default()))
+        Ok(BackupView::from(&answer.point.unwrap_or_default()))
     }
 }

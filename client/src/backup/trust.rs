@@ -1,7 +1,7 @@
 //! Reports how far the origin and freshness of a decrypted backup are verified.
 
+use backup::OpenedBackup;
 use bundle::{BundleOrigin, Freshness};
-use point::OpenedPoint;
 use proto_types::Sequence;
 use serde::Serialize;
 
@@ -34,7 +34,7 @@ pub struct TrustView {
 
 impl TrustView {
     /// Returns the status of `opened`.
-    pub fn of(opened: &OpenedPoint) -> Self {
+    pub fn of(opened: &OpenedBackup) -> Self {
         let is_unsigned = opened.info().is_server_file() && !opened.is_safety_file();
         Self {
             origin: match opened.origin() {
@@ -79,7 +79,7 @@ impl TrustView {
         if !self.withheld.is_empty() {
             observer.warn(&format!(
                 "omitting items that contain a strongroom key, which need --kek or the shares: {}",
-                point::text::escape::plain(&crate::name_list::first_names(&self.withheld))
+                backup::text::escape::plain(&crate::name_list::first_names(&self.withheld))
             ));
         }
         if self.signer_replaced {

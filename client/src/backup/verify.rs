@@ -3,17 +3,18 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use backup::inspect::{self, VerifyReport};
+use backup::progress::{NoProgress, Progress};
+use backup::store::BackupSelector;
 use futures::{StreamExt, stream};
-use point::inspect::{self, VerifyReport};
-use point::point_store::PointSelector;
-use point::progress::{NoProgress, Progress};
 use proto::v1;
 use proto_types::Code;
 use serde::Serialize;
 
 use super::store::reader::backup_id;
 use super::{
-    BackupLocation, LocatedPoint, PointKey, PointView, Repository, open_export_file, require_intact,
+    BackupKey, BackupLocation, BackupView, LocatedBackup, Repository, open_export_file,
+    require_intact,
 };
 use crate::{Client, Error, Result, Session};
 
@@ -88,7 +89,7 @@ impl VerifySummary {
 pub async fn verify(
     session: &Session,
     backup: &BackupLocation,
-    keys: &[PointKey],
+    keys: &[BackupKey],
 ) -> Result<VerifyView> {
     let found = match (backup.find(session).await, backup) {
         (Err(error), BackupLocation::File { path, .. }) => {
@@ -108,7 +109,7 @@ impl Client {
     pub async fn verify_clusters(
         &self,
         clusters: &[v1::Cluster],
-        keys: &[PointKey],
+        keys: &[BackupKey],
     ) -> VerifySummary {
         self.repository().verify_clusters(clusters, keys).await
     }
@@ -120,7 +121,7 @@ impl Repository {
     pub async fn verify_clusters(
         &self,
         clusters: &[v1::Cluster],
-        keys: &[PointKey],
+        keys: &[BackupKey],
     ) -> VerifySummary {
         let (bar, mut advance) = self.session().cluster_progress(clusters.len());
         let results = stream::iter(clusters)
@@ -140,8 +141,8 @@ impl Repository {
 
 /// Checks one backup, and releases its read lease.
 async fn verify_located(
-    found: LocatedPoint,
-    keys: &[PointKey],
+    found: LocatedBackup,
+    keys: &[BackupKey],
     progress: Arc<dyn Progress>,
     session: &Session,
 ) -> Result<VerifyView> {
@@ -165,12 +166,12 @@ async fn verify_located(
             report
         }
     };
-    let PointView { point, proved, .. } = PointView::from(store.point());
-    Ok(VerifyView { point, decrypted: !keys.is_empty(), proved, report })
+    let BackupView { point: backup, proved: complete, .. } = BackupView::from(store.backup());
+    Ok(VerifyView { point: backup, decrypted: !keys.is_empty(), proved: complete, report })
 }
 
 /// Decrypts the snapshots of auto-unsealed Vaults, if the session has a seal key.
-async fn verify_vault_snapshots(opened: &point::OpenedPoint, session: &Session) -> Result<()> {
+async fn verify_vault_snapshots(opened: &backup::OpenedBackup, session: &Session) -> Result<()> {
     let id = backup_id(opened.info());
     let decrypted = source_vault::verify_with_seal(opened).await;
     match decrypted.map_err(|error| Error::new(error.code, format!("{id}: {}", error.message)))? {
@@ -190,7 +191,7 @@ async fn verify_vault_snapshots(opened: &point::OpenedPoint, session: &Session) 
 async fn add_lost_items(
     refused: Error,
     file: &Path,
-    keys: &[PointKey],
+    keys: &[BackupKey],
     session: &Session,
 ) -> Error {
     for key in keys {
@@ -207,18 +208,18 @@ async fn add_lost_items(
 async fn verify_cluster(
     repository: &Repository,
     cluster: &v1::Cluster,
-    keys: &[PointKey],
+    keys: &[BackupKey],
     session: &Session,
 ) -> ClusterVerification {
     let name = &cluster.name;
-    let mut point =
+    let mut backup =
         (cluster.head_sequence > 0).then(|| format!("{name}@{}", cluster.head_sequence));
     let checked = async {
-        if point.is_none() {
+        if backup.is_none() {
             return Err(Error::new(Code::PointNotFound, "no backups yet"));
         }
-        let found = repository.locate(name, PointSelector::Newest, v1::ReadPurpose::Read).await?;
-        point = Some(backup_id(found.store.point()));
+        let found = repository.locate(name, BackupSelector::Newest, v1::ReadPurpose::Read).await?;
+        backup = Some(backup_id(found.store.backup()));
         verify_located(found, keys, Arc::new(NoProgress), session).await
     }
     .await;
@@ -235,5 +236,11 @@ async fn verify_cluster(
         code: error.code().as_str(),
         message: error.cli_message().to_owned(),
     });
-    ClusterVerification { cluster: name.clone(), point, result, report: checked.ok(), error }
+    ClusterVerification {
+        cluster: name.clone(),
+        point: backup,
+        result,
+        report: checked.ok(),
+        error,
+    }
 }

@@ -6,12 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use backup::text::escape::plain;
 use coordinator_core::{
     BucketInventory, CatalogListing, CatalogRecord, FleetRecord, FleetRecordName, RecordName,
     limits,
 };
 use futures::{StreamExt, TryStreamExt, stream};
-use point::text::escape::plain;
 use proto::ApiError;
 use proto::detail::BUCKET_URL;
 use proto::env::Env;

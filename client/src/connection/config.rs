@@ -14,8 +14,8 @@
 
 use std::path::{Path, PathBuf};
 
+use backup::text::escape;
 use jiff::tz::TimeZone;
-use point::text::escape;
 use proto::authority::certificates_of;
 use proto::identity::{Principal, Role};
 use proto::input_file::InputLimit;
@@ -40,7 +40,7 @@ const LAST_BUCKET_FILE: &str = "last-bucket.toml";
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct OperatorToml {
+struct UserToml {
     coordinators: Vec<String>,
     #[serde(default = "default_pins")]
     pins: PathBuf,
@@ -183,7 +183,7 @@ impl Config {
                  STRONGROOM_USER_DIR; `strongroom login` creates one",
             ));
         }
-        let file: OperatorToml = config::read(&path)?;
+        let file: UserToml = config::read(&path)?;
         if file.coordinators.is_empty() {
             return Err(Error::new(
                 Code::InvalidConfig,
@@ -208,7 +208,7 @@ impl Config {
     pub fn user(&self) -> Result<UserIdentity> {
         let tls = self.tls.load()?;
         match tls.identity().party.clone() {
-            Principal::Operator { name, role } => {
+            Principal::User { name, role } => {
                 Ok(UserIdentity { name, role, expires: tls.certificate_metadata().ends })
             }
             other => {

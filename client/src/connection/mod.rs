@@ -8,7 +8,7 @@ pub mod bucket_reader;
 pub(crate) mod client;
 pub mod config;
 pub(crate) mod observer;
-pub mod operator_files;
 pub mod port_forward;
 pub(crate) mod read_leases;
 pub(crate) mod session;
+pub mod user_files;

@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use point::progress::{Progress, ProgressEvent, ReadinessUpdate};
+use backup::progress::{Progress, ProgressEvent, ReadinessUpdate};
 
 use crate::{ReadLeases, Result, Session};
 

@@ -3,8 +3,8 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
+use backup::store::LeaseHandle;
 use futures::future::join_all;
-use point::point_store::LeaseHandle;
 
 /// The read leases that a session has not released yet. Clones share their state.
 ///

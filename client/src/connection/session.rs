@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, Once, OnceLock, PoisonError};
 use std::time::Duration;
 
+use backup::keys::external_keys::ExternalKeys;
+use backup::store::SharedStore;
 use jiff::tz::TimeZone;
-use point::keys::external_keys::ExternalKeys;
-use point::point_store::SharedStore;
 use proto::ca_rotation::CaHistory;
 use proto::env::Env;
 use proto::fleet_client::{FleetClient, RetryPolicy};
@@ -60,7 +60,7 @@ const PREFETCHED_CA_AGE_MS_MAX: u64 = 2000;
 /// run without coordinators take a session. Clones share their state.
 #[derive(Clone)]
 pub struct Session {
-    operator_dir: Option<PathBuf>,
+    user_dir: Option<PathBuf>,
     env: Env,
     observer: Arc<dyn Observer>,
     time_zone: TimeZone,
@@ -78,9 +78,9 @@ pub struct Session {
 
 impl Session {
     /// Creates a session. `operator_dir` is not read until it is needed.
-    pub fn new(operator_dir: Option<PathBuf>, env: Env, observer: Arc<dyn Observer>) -> Self {
+    pub fn new(user_dir: Option<PathBuf>, env: Env, observer: Arc<dyn Observer>) -> Self {
         Self {
-            operator_dir,
+            user_dir,
             env,
             observer,
             time_zone: TimeZone::UTC,
@@ -202,8 +202,8 @@ impl Session {
 
     /// Returns the directory that contains `operator.toml`. Fails if none was specified and there
     /// is no home directory.
-    pub fn operator_dir(&self) -> Result<PathBuf> {
-        self.operator_dir.clone().ok_or_else(|| {
+    pub fn user_dir(&self) -> Result<PathBuf> {
+        self.user_dir.clone().ok_or_else(|| {
             Error::usage("cannot locate operator.toml: HOME is not set")
                 .with_remedy("pass --user-dir DIR or set STRONGROOM_USER_DIR")
         })
@@ -215,7 +215,7 @@ impl Session {
         if let Some((connection, config)) = shared.and_then(OnceLock::get).cloned() {
             return Ok(Client { connection, config, session: self.clone() });
         }
-        let client = self.connect_with(Config::load(&self.operator_dir()?)?, None)?;
+        let client = self.connect_with(Config::load(&self.user_dir()?)?, None)?;
         if let Some(shared) = shared {
             shared.get_or_init(|| (client.connection.clone(), client.config.clone()));
         }
@@ -252,7 +252,7 @@ impl Session {
     /// Kubernetes grants it on volumes with `fsGroup`.
     fn warn_if_world_readable(&self, key: &Path) {
         if std::fs::metadata(key).is_ok_and(|file| file.permissions().mode() & 0o004 != 0) {
-            let key = point::text::escape::path(key);
+            let key = backup::text::escape::path(key);
             self.observer.warn(&format!(
                 "the private key {key} is readable by other users, who could use it to act as \
                  you; run `chmod 600 {key}`"
@@ -296,7 +296,7 @@ impl Session {
     /// Fetches the fleet's CAs, and saves the bucket's address from the same response.
     async fn fetch_authorities(&self, client: &FleetClient) -> Result<Option<CaHistory>> {
         let (history, bucket) = renewal::fetch_authorities_and_bucket(client).await?;
-        if let Some(directory) = &self.operator_dir {
+        if let Some(directory) = &self.user_dir {
             LastBucket::save(directory, bucket);
         }
         Ok(history)

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use age::armor::ArmoredReader;
 use age::secrecy::SecretString;
 use age::{DecryptError, Decryptor};
-use point::text::escape::plain;
+use backup::text::escape::plain;
 use proto_types::{Code, file_text};
 use zeroize::Zeroizing;
 

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use point::text::escape;
+use backup::text::escape;
 use proto::input_file::InputLimit;
 use proto_types::Code;
 use serde::de::DeserializeOwned;

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use age::{Callbacks, plugin, ssh};
+use backup::text::escape;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD_NO_PAD;
-use point::text::escape;
 use proto::input_file::InputLimit;
 use proto_types::{Code, Sha256, file_text, lock};
 use zeroize::Zeroizing;

@@ -4,11 +4,11 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
+use backup::text::escape;
 use bundle::{
     MAX_KEY_FILE_BYTES, RecoveryPublic, RecoveryPublicFile, RecoverySecret, RecoveryShare,
     ShareError, SigningKey,
 };
-use point::text::escape;
 use proto::input_file::{self, InputLimit};
 use proto_types::{Code, SigningPublicKey, file_text};
 use zeroize::Zeroizing;

@@ -5,9 +5,9 @@ use std::io::{ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use point::files::durable;
-use point::files::git_ignore;
-use point::text::escape;
+use backup::files::durable;
+use backup::files::git_ignore;
+use backup::text::escape;
 use proto_types::Code;
 use zeroize::Zeroizing;
 

@@ -10,8 +10,8 @@ use std::path::Path;
 
 use age::armor::{ArmoredWriter, Format};
 use age::{EncryptError, Encryptor, plugin, ssh};
+use backup::text::escape;
 use bundle::MAX_KEY_FILE_BYTES;
-use point::text::escape;
 use proto::input_file::InputLimit;
 use proto_types::file_text;
 use zeroize::Zeroizing;

@@ -3,9 +3,9 @@
 
 use std::path::{Path, PathBuf};
 
-use point::files::durable;
-use point::files::git_ignore;
-use point::text::escape;
+use backup::files::durable;
+use backup::files::git_ignore;
+use backup::text::escape;
 use proto::authority::PrivateKey;
 use proto_types::Code;
 

@@ -6,7 +6,7 @@ use jiff::tz::TimeZone;
 use proto_types::{Code, LogTime};
 use serde::Serialize;
 
-use crate::backup::{HoldView, ListOptions, PointView, ProofView};
+use crate::backup::{BackupView, HoldView, ListOptions, SourceStatusView};
 use crate::fleet::findings::FindingView;
 use crate::fleet::policies::RetentionScope;
 use crate::fleet::policies::views::ClusterVerdictView;
@@ -21,9 +21,9 @@ pub struct ClusterDetailView {
     #[serde(flatten)]
     pub status: ClusterStatusView,
     /// Newest first.
-    pub recent_points: Vec<PointView>,
+    pub recent_points: Vec<BackupView>,
     /// The sources of the newest backup.
-    pub sources: Vec<ProofView>,
+    pub sources: Vec<SourceStatusView>,
     /// `None` if the coordinators are too old to have retention policies.
     pub policy: Option<ClusterPolicyView>,
     pub holds: Vec<HoldView>,
@@ -92,7 +92,11 @@ impl Client {
             self.list_holds(Some(&names), stale),
         )?;
         Ok(ClusterDetailView {
-            sources: cluster.newest.as_ref().map(|point| point.proofs.clone()).unwrap_or_default(),
+            sources: cluster
+                .newest
+                .as_ref()
+                .map(|backup| backup.proofs.clone())
+                .unwrap_or_default(),
             status: cluster,
             recent_points: recent.backups,
             policy,

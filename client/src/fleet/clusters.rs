@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use point::keys::pin_store::KnownHeads;
-use point::point_store::{PointSelector, read_small};
-use point::text::escape::plain;
+use backup::keys::pin_store::KnownHeads;
+use backup::store::{BackupSelector, read_small};
+use backup::text::escape::plain;
 use proto::v1;
 use proto::v1::enrolment_client::EnrolmentClient;
 use proto::v1::fleet_client::FleetClient;
@@ -429,12 +429,12 @@ impl Client {
     /// Returns the signing keys of a cluster's earlier lineages, according to the coordinators. A
     /// key that was never approved has no complete backup, and is omitted.
     async fn former_signers(&self, cluster: &v1::Cluster) -> Result<Vec<SigningPublicKey>> {
-        let mut backups = self.point_infos(&cluster.name, None).await?;
+        let mut backups = self.backup_infos(&cluster.name, None).await?;
         backups.retain(|it| it.lineage != cluster.lineage && it.has_complete_source());
         backups.dedup_by_key(|backup| backup.lineage);
         let mut signers = Vec::new();
         for backup in backups {
-            let selector = PointSelector::Sequence(backup.sequence);
+            let selector = BackupSelector::Sequence(backup.sequence);
             let store = self.locate(&cluster.name, selector, v1::ReadPurpose::Read).await?.store;
             let keys = read_small(&*store, backup.key_bundle, BundleKind::Key).await;
             let keys = match keys.map_err(Error::from) {
@@ -465,9 +465,13 @@ impl Client {
         }
         let change = RetentionChangeView::from(answer.change.unwrap_or_default());
         let diff = match change.act {
-            Some(act) => Some(
-                self.evaluate_retention(Some(Change::Act(act)), &RetentionScope::default(), false)
-                    .await?,
+            Some(change_id) => Some(
+                self.evaluate_retention(
+                    Some(Change::Act(change_id)),
+                    &RetentionScope::default(),
+                    false,
+                )
+                .await?,
             ),
             None => None,
         };

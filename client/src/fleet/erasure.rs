@@ -70,7 +70,7 @@ async fn copies(
     until_ms: u64,
 ) -> Result<Vec<KeyCopyView>> {
     let mut found = Vec::new();
-    for (act, what, of_cluster) in [
+    for (action, what, of_cluster) in [
         ("open-read-lease", "export", true),
         ("save-snapshot", "snapshot", false),
         ("save-scheduled-snapshot", "scheduled-snapshot", false),
@@ -79,7 +79,7 @@ async fn copies(
         let request = v1::ListActsRequest {
             since_ms,
             until_ms,
-            act: act.to_owned(),
+            act: action.to_owned(),
             cluster: if of_cluster { cluster.to_owned() } else { String::new() },
             ..v1::ListActsRequest::default()
         };

@@ -100,7 +100,7 @@ impl FindingView {
 
     /// Returns the number of the last backup from before the finding's loss. An older agent's finding
     /// can have several losses, and this precedes all of them.
-    pub fn last_good_point(&self) -> Option<u64> {
+    pub fn last_good_backup(&self) -> Option<u64> {
         let recorded = self.loss.as_ref().map(|loss| loss.last_good_point);
         recorded.or_else(|| self.held_points.iter().min().copied())
     }

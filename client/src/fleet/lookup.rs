@@ -8,6 +8,10 @@ use proto::v1::catalog_client::CatalogClient;
 use proto::{ApiError, v1};
 use proto_types::check_cluster_name;
 
+// The released name.
+#[doc(hidden)]
+pub use self::backups as points;
+
 /// Timeout for a lookup. Callers continue without the result.
 pub const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -27,7 +31,7 @@ pub async fn clusters(client: &FleetClient) -> Result<Vec<v1::Cluster>, ApiError
 
 /// Returns the first page of a cluster's backups, newest first.
 #[proto::boxed]
-pub async fn points(client: &FleetClient, of: &str) -> Result<Vec<v1::Point>, ApiError> {
+pub async fn backups(client: &FleetClient, of: &str) -> Result<Vec<v1::Point>, ApiError> {
     let answer = client.call("listing the backups", |channel| async move {
         let cluster_name = of.to_owned();
         let request = v1::ListPointsRequest { cluster_name, stale: true, ..Default::default() };

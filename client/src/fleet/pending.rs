@@ -12,6 +12,10 @@ use crate::fleet::policies::RetentionScope;
 use crate::fleet::policies::views::VerdictsView;
 use crate::{Client, Error, Result};
 
+// The released name.
+#[doc(hidden)]
+pub use self::PendingChangeView as ActView;
+
 /// A newly requested pending change.
 #[derive(Debug, Serialize)]
 pub struct ChangeRequestedView {
@@ -23,7 +27,7 @@ pub struct ChangeRequestedView {
 
 /// A pending change.
 #[derive(Debug, Serialize)]
-pub struct ActView {
+pub struct PendingChangeView {
     pub act: u64,
     pub what: String,
     pub cluster: Option<String>,
@@ -35,19 +39,19 @@ pub struct ActView {
     pub due: Option<String>,
 }
 
-impl From<&v1::WaitingAct> for ActView {
-    fn from(act: &v1::WaitingAct) -> Self {
+impl From<&v1::WaitingAct> for PendingChangeView {
+    fn from(change: &v1::WaitingAct) -> Self {
         let some = |text: &str| Some(text.to_owned()).filter(|text| !text.is_empty());
         Self {
-            act: act.act,
-            what: act.what.clone(),
-            cluster: some(&act.cluster),
-            cluster_id: some(&hex::encode(&act.cluster_id)),
-            delay_ms: (act.delay_ms > 0).then_some(act.delay_ms),
-            requested_by: act.requested_by.clone(),
-            requested: format_millis(act.requested_ms),
-            approved_by: some(&act.approved_by),
-            due: (act.due_ms > 0).then(|| format_millis(act.due_ms)),
+            act: change.act,
+            what: change.what.clone(),
+            cluster: some(&change.cluster),
+            cluster_id: some(&hex::encode(&change.cluster_id)),
+            delay_ms: (change.delay_ms > 0).then_some(change.delay_ms),
+            requested_by: change.requested_by.clone(),
+            requested: format_millis(change.requested_ms),
+            approved_by: some(&change.approved_by),
+            due: (change.due_ms > 0).then(|| format_millis(change.due_ms)),
         }
     }
 }
@@ -58,7 +62,7 @@ pub struct PendingChangesView {
     pub delay_ms: u64,
     pub floor: bool,
     pub frozen: bool,
-    pub acts: Vec<ActView>,
+    pub acts: Vec<PendingChangeView>,
 }
 
 /// The approval or cancellation of a pending change.
@@ -97,10 +101,14 @@ pub enum DelayChange {
 }
 
 impl Client {
-    /// Evaluates which backups are kept and pruned once the pending change `act` takes effect.
+    /// Evaluates which backups are kept and pruned once the pending change `change_id` takes effect.
     #[proto::boxed]
-    pub async fn preview_change(&self, act: u64, scope: &RetentionScope) -> Result<VerdictsView> {
-        self.evaluate_retention(Some(Change::Act(act)), scope, false).await
+    pub async fn preview_change(
+        &self,
+        change_id: u64,
+        scope: &RetentionScope,
+    ) -> Result<VerdictsView> {
+        self.evaluate_retention(Some(Change::Act(change_id)), scope, false).await
     }
 
     /// Requests the deletion of a cluster, or a shorter delay.
@@ -127,23 +135,27 @@ impl Client {
             delay_ms: listed.delay_ms,
             floor: listed.floor,
             frozen: listed.frozen,
-            acts: listed.acts.iter().map(ActView::from).collect(),
+            acts: listed.acts.iter().map(PendingChangeView::from).collect(),
         })
     }
 
     /// Approves or cancels a pending change.
     #[proto::boxed]
-    pub async fn decide_change(&self, act: u64, approve: bool) -> Result<ChangeDecisionView> {
-        let acts = if approve { list_pending(self, false).await?.acts } else { Vec::new() };
-        let change = Some(Change::Act(act));
-        let diff = match acts.iter().any(|row| row.act == act && reduces_retention(&row.what)) {
+    pub async fn decide_change(&self, change_id: u64, approve: bool) -> Result<ChangeDecisionView> {
+        let changes = if approve { list_pending(self, false).await?.acts } else { Vec::new() };
+        let change = Some(Change::Act(change_id));
+        let diff = match changes
+            .iter()
+            .any(|row| row.act == change_id && reduces_retention(&row.what))
+        {
             true => Some(self.evaluate_retention(change, &RetentionScope::default(), false).await?),
             false => None,
         };
-        let request = v1::DecideActRequest { write_id: Some(self.next_write_id()), act, approve };
+        let request =
+            v1::DecideActRequest { write_id: Some(self.next_write_id()), act: change_id, approve };
         let answer = rpc!(self, "recording the decision", ActsClient::decide_act, request).await?;
         let due = (answer.due_ms > 0).then(|| format_millis(answer.due_ms));
-        Ok(ChangeDecisionView { act, approved: approve, due, diff })
+        Ok(ChangeDecisionView { act: change_id, approved: approve, due, diff })
     }
 
     /// Sets the delay before approved changes take effect. `floor` permanently forbids delays under

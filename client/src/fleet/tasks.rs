@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use point::text::escape::plain;
+use backup::text::escape::plain;
 use proto::v1::tasks_client::TasksClient;
 use proto::v1::{self, TaskRunState};
 use proto_types::{Code, LogTime, Sequence};

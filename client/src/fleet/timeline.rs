@@ -7,7 +7,7 @@ use proto::v1::tasks_client::TasksClient;
 use proto_types::verdict::DEFAULT_RPO_MS;
 use proto_types::{Code, LogTime};
 
-use crate::backup::PointView;
+use crate::backup::BackupView;
 use crate::fleet::status::ClusterStatusView;
 use crate::{Client, Result};
 
@@ -24,14 +24,14 @@ pub struct TimelineBackup {
     pub sequence: u64,
     pub committed_ms: u64,
     pub items: u64,
-    /// The result of [`PointView::condition`].
+    /// The result of [`BackupView::condition`].
     pub condition: &'static str,
 }
 
 impl TimelineBackup {
     /// Extracts the facts.
-    pub fn of(backup: &PointView) -> Self {
-        let PointView { sequence, committed_ms, items, .. } = *backup;
+    pub fn of(backup: &BackupView) -> Self {
+        let BackupView { sequence, committed_ms, items, .. } = *backup;
         Self { sequence, committed_ms, items, condition: backup.condition() }
     }
 
@@ -174,7 +174,7 @@ impl Client {
                 rpc!(self, "listing backups", CatalogClient::list_points, request.clone()).await?;
             let older = page.points.iter().position(|it| it.committed_ms < since.as_millis());
             let wanted = page.points.iter().take(older.map_or(usize::MAX, |index| index + 1));
-            backups.extend(wanted.map(|point| TimelineBackup::of(&PointView::from(point))));
+            backups.extend(wanted.map(|backup| TimelineBackup::of(&BackupView::from(backup))));
             let is_complete = older.is_some() || page.next_page_token.is_empty();
             if is_complete || backups.len() >= BACKUPS_MAX {
                 break !is_complete;

@@ -44,7 +44,7 @@ pub(crate) fn add_missing(status: &mut v1::GetStatusResponse, local: LogTime) {
     for row in status.clusters.iter_mut().filter(|row| row.verdict.is_none()) {
         let cluster = row.cluster.get_or_insert_default();
         let is_unchecked =
-            |point: &v1::Point| point.bucket_bundles > 0 && point.bucket_seen_ms == 0;
+            |backup: &v1::Point| backup.bucket_bundles > 0 && backup.bucket_seen_ms == 0;
         let facts = ClusterFacts {
             findings: findings.remove(cluster.name.as_str()).unwrap_or_default(),
             fleet_findings: &fleet_findings,
@@ -53,7 +53,7 @@ pub(crate) fn add_missing(status: &mut v1::GetStatusResponse, local: LogTime) {
         };
         let backups = || row.newest.iter().chain(&row.newest_proved);
         let is_damaged = |sequence: Sequence| {
-            backups().any(|point| point.sequence == sequence.get() && point.absent_bundles > 0)
+            backups().any(|backup| backup.sequence == sequence.get() && backup.absent_bundles > 0)
         };
         let evaluation = evaluate(&facts, backups().map(backup_facts), is_damaged, now);
         row.verdict = Some(evaluation.verdict.into());
@@ -104,12 +104,14 @@ fn finding_facts(finding: &v1::Finding) -> FindingFacts<'_> {
     }
 }
 
-fn backup_facts(point: &v1::Point) -> BackupFacts<'_> {
-    let proofs = point.proofs.iter();
+fn backup_facts(backup: &v1::Point) -> BackupFacts<'_> {
+    let source_statuses = backup.proofs.iter();
     BackupFacts {
-        sequence: Sequence::new(point.sequence),
-        committed: LogTime::from_millis(point.committed_ms),
-        is_empty: point.items == 0 || point.logical_bytes == 0,
-        sources: proofs.map(|it| (&*it.source, it.state() == v1::ProofState::Proved)).collect(),
+        sequence: Sequence::new(backup.sequence),
+        committed: LogTime::from_millis(backup.committed_ms),
+        is_empty: backup.items == 0 || backup.logical_bytes == 0,
+        sources: source_statuses
+            .map(|it| (&*it.source, it.state() == v1::ProofState::Proved))
+            .collect(),
     }
 }

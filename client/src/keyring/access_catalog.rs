@@ -1,9 +1,9 @@
 //! Reads the access log and a cluster's key packages from the bucket catalog, so that a personal key
 //! works without coordinators (decision 0037).
 
+use backup::keys::access::{FetchedLog, api_error};
 use bundle::{KeyPackage, PreviousRecoveryKey, RecoveryPublic};
 use coordinator_core::{AccessRecord, AccessRecordName, AccessSubject, RecoveryPublicKey, State};
-use point::keys::access::{FetchedLog, api_error};
 use proto_types::access::SignedEntry;
 use proto_types::{AccessHash, ClusterId, Code};
 

@@ -3,12 +3,12 @@
 
 use std::path::{Path, PathBuf};
 
+use backup::files::json_checksum::{append_checksum, is_intact};
+use backup::files::state_files::versioned_path;
+use backup::keys::access::FetchedLog;
+use backup::keys::personal_access::ClusterGrant;
+use backup::text::escape::{self, plain};
 use bundle::{PersonalKey, PreviousRecoveryKey, RecoveryPublic, RecoverySecret, SigningKey};
-use point::files::json_checksum::{append_checksum, is_intact};
-use point::files::state_files::versioned_path;
-use point::keys::access::FetchedLog;
-use point::keys::personal_access::ClusterGrant;
-use point::text::escape::{self, plain};
 use proto::v1;
 use proto::v1::access_client::AccessClient;
 use proto::v1::keys_client::KeysClient;
@@ -20,7 +20,7 @@ use proto_types::{AccessHash, ClusterId, Code, FleetId, KeyFingerprint, SigningP
 use serde::{Deserialize, Serialize};
 
 use crate::connection::config;
-use crate::connection::operator_files::RECOVERY_PUB;
+use crate::connection::user_files::RECOVERY_PUB;
 use crate::files::keys;
 use crate::keyring::recovery_chain::{former_of, recovery_of};
 use crate::{Client, Config, Error, Result, Session};
@@ -151,14 +151,14 @@ impl Session {
 
     /// A user who reads from a bucket needs only `personal.key` and `recovery.pub`.
     pub(crate) fn config_if_any(&self) -> Result<Option<Config>> {
-        let directory = self.operator_dir()?;
+        let directory = self.user_dir()?;
         directory.join(config::FILE).exists().then(|| Config::load(&directory)).transpose()
     }
 
     fn checkpoint_path(&self) -> Result<PathBuf> {
         Ok(match self.config_if_any()? {
             Some(config) => checkpoint_path(&config),
-            None => versioned_path(&self.operator_dir()?, FILE, VERSION),
+            None => versioned_path(&self.user_dir()?, FILE, VERSION),
         })
     }
 
@@ -169,7 +169,7 @@ impl Session {
 
     /// Returns the recovery key that this machine saved when the user logged in.
     pub(crate) fn enrolled_recovery_key(&self) -> Result<RecoveryPublic> {
-        let path = self.operator_dir()?.join(RECOVERY_PUB);
+        let path = self.user_dir()?.join(RECOVERY_PUB);
         keys::recovery_public(&path).map_err(|error| {
             error
                 .during("cannot verify grants")
@@ -263,7 +263,7 @@ impl Client {
             return;
         }
         let json = append_checksum(serde_json::to_vec(&checkpoint).unwrap_or_default());
-        if let Err(error) = point::files::replace(&path, &json) {
+        if let Err(error) = backup::files::replace(&path, &json) {
             self.observer().warn(&format!("cannot record the verified access log: {error}"));
         }
     }

@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
+use backup::files::{HomeError, load_key};
+use backup::text::escape;
 use bundle::{PersonalKey, PersonalKeyFile};
-use point::files::{HomeError, load_key};
-use point::text::escape;
 use proto::input_file::InputLimit;
 use proto_types::{Code, lock};
 use zeroize::Zeroizing;
@@ -19,7 +19,7 @@ const FILE: &str = "personal.key";
 impl Session {
     /// Returns the path of the personal key, which need not exist.
     pub fn personal_key_path(&self) -> Result<PathBuf> {
-        Ok(self.operator_dir()?.join(FILE))
+        Ok(self.user_dir()?.join(FILE))
     }
 
     /// Reads the personal key, if there is one. An age file is decrypted with the session's
@@ -85,7 +85,7 @@ impl Session {
 
     fn create_personal_key_file(&self, content: &str) -> Result<PathBuf> {
         let path = self.personal_key_path()?;
-        point::files::git_ignore::ignore(&path)?;
+        backup::files::git_ignore::ignore(&path)?;
         private::create(&path, content.as_bytes())?;
         Ok(path)
     }
@@ -113,7 +113,7 @@ impl Session {
         } else {
             let checked = self.identities().decrypt(file.as_bytes(), "the new file");
             checked.map_err(|error| error.during("your personal key was not changed"))?;
-            point::files::replace(&path, file.as_bytes())?;
+            backup::files::replace(&path, file.as_bytes())?;
         }
         *lock(&self.decrypted_personal_key) = Some((file.into_bytes(), text));
         Ok(())
@@ -122,6 +122,6 @@ impl Session {
     /// Replaces the personal key's file, with or without a passphrase.
     pub fn save_personal_key(&self, key: &PersonalKey, passphrase: Option<&str>) -> Result<()> {
         let text = key.to_text(passphrase, &*self.env().random);
-        Ok(point::files::replace(&self.personal_key_path()?, text.as_bytes())?)
+        Ok(backup::files::replace(&self.personal_key_path()?, text.as_bytes())?)
     }
 }

@@ -6,8 +6,8 @@
 
 use std::path::{Path, PathBuf};
 
+use backup::text::escape;
 use bundle::{CombineError, RecoverySecret, RecoveryShare, ShareSet};
-use point::text::escape;
 use proto_types::{Code, KeyFingerprint, count};
 
 use crate::files::identities::Identities;

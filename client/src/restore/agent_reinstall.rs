@@ -1,13 +1,13 @@
 //! Prepares the reinstallation of an agent in a pod: restores its keys, and builds the commands that
 //! install it as it was installed before.
 
+use backup::OpenedBackup;
+use backup::restore::MissingAgent;
+pub use backup::restore::{AgentInstaller, AgentRelease, AgentTarget};
+use backup::source::KubeConnection;
+use backup::store::BackupSelector;
+use backup::text::escape::plain;
 use bundle::BundleOrigin;
-use point::OpenedPoint;
-use point::point_store::PointSelector;
-use point::restore::MissingAgent;
-pub use point::restore::{AgentInstaller, AgentRelease, AgentTarget};
-use point::source::KubeConnection;
-use point::text::escape::plain;
 use proto::v1::ReadPurpose;
 use proto_types::Code;
 use serde::Serialize;
@@ -15,7 +15,7 @@ pub use source_kubernetes::restore::write_agent_token;
 use source_kubernetes::restore::{agent_location, agent_release, write_agent_keys};
 use source_kubernetes::{KubeApi, TOKEN_ENTRY};
 
-use crate::backup::PointKey;
+use crate::backup::BackupKey;
 use crate::keyring::access_log::Tolerance;
 use crate::selector::unknown_cluster;
 use crate::shell::quoted;
@@ -181,7 +181,7 @@ impl Client {
     pub async fn restore_agent_keys(
         &self,
         cluster: &str,
-        key: &PointKey,
+        key: &BackupKey,
         target: &AgentTarget,
     ) -> Result<AgentKeysView> {
         let api = KubeApi::connect(&target.connection).await?;
@@ -190,12 +190,12 @@ impl Client {
         let row = row.ok_or_else(|| unknown_cluster(cluster))?;
         let selector = if row.unapproved {
             // An impostor may have chosen the unapproved keys. None of their backups is complete.
-            let mut backups = self.point_infos(cluster, None).await?.into_iter();
+            let mut backups = self.backup_infos(cluster, None).await?.into_iter();
             let approved = backups.find(|it| it.has_complete_source());
             let missing = || no_keys(Code::PointNotFound, cluster, "it has no complete backup");
-            PointSelector::Sequence(approved.ok_or_else(missing)?.sequence)
+            BackupSelector::Sequence(approved.ok_or_else(missing)?.sequence)
         } else {
-            PointSelector::Newest
+            BackupSelector::Newest
         };
         let opened = self.open_backup_for_agent(cluster, selector, key).await?;
         let registered = row.cluster.as_ref().map(|it| &it.signing_key[..]);
@@ -215,15 +215,15 @@ impl Client {
     async fn open_backup_for_agent(
         &self,
         cluster: &str,
-        selector: PointSelector,
-        key: &PointKey,
-    ) -> Result<OpenedPoint> {
+        selector: BackupSelector,
+        key: &BackupKey,
+    ) -> Result<OpenedBackup> {
         self.locate(cluster, selector, ReadPurpose::Restore).await?.open(key, self.session()).await
     }
 
     /// Checks the origin of a backup. Anyone can encrypt keys of their choice for the recovery key,
     /// and could then decrypt the backups that the agent makes with them.
-    async fn check_signer(&self, opened: &OpenedPoint, target: &AgentTarget) -> Result<()> {
+    async fn check_signer(&self, opened: &OpenedBackup, target: &AgentTarget) -> Result<()> {
         let (info, signer) = (opened.info(), opened.signer());
         let (cluster, found) = (info.cluster_name.as_str(), signer.fingerprint());
         let refuse = |cause: String| no_keys(Code::BadSignature, cluster, &cause);
@@ -255,8 +255,8 @@ impl Client {
     /// Returns the agent's installation according to this backup, or to one shortly before it.
     async fn find_agent_release(
         &self,
-        newest: &OpenedPoint,
-        key: &PointKey,
+        newest: &OpenedBackup,
+        key: &BackupKey,
     ) -> Result<AgentRelease> {
         let (cluster, sequence) = (&newest.info().cluster_name, newest.info().sequence);
         let (namespace, name) = agent_location(newest).ok_or_else(|| {
@@ -266,9 +266,9 @@ impl Client {
         let is_helm = |it: &AgentRelease| matches!(it.installer, AgentInstaller::Helm { .. });
         let mut found = agent_release(newest).await?;
         if !found.as_ref().is_some_and(is_helm) {
-            let backups = self.point_infos(cluster, None).await?.into_iter();
+            let backups = self.backup_infos(cluster, None).await?.into_iter();
             for info in backups.filter(|it| it.sequence < sequence).take(EARLIER_BACKUPS_MAX) {
-                let selector = PointSelector::Sequence(info.sequence);
+                let selector = BackupSelector::Sequence(info.sequence);
                 let Ok(opened) = self.open_backup_for_agent(cluster, selector, key).await else {
                     continue;
                 };

@@ -4,11 +4,11 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
-use point::point_store::PointInfo;
-use point::restore::{
+use backup::restore::{
     RestoreAction, RestoreMode, RestoreOutcome, RestorePlan, RestoreTarget, RestoreVerdict,
     count_outcomes,
 };
+use backup::store::BackupInfo;
 use proto::fleet_client::FleetClient;
 use proto::v1::audit_client::AuditClient;
 use proto::v1::record_backup_use_request::Usage;
@@ -27,7 +27,7 @@ pub(crate) struct RestoreAudit<'a> {
     session: &'a Session,
     /// `None` for a restore from a file, which contacts no coordinator (invariant A1).
     connection: Option<Arc<FleetClient>>,
-    backup: &'a PointInfo,
+    backup: &'a BackupInfo,
     targets: Vec<i32>,
     is_dry_run: bool,
     pub(super) is_undo: bool,
@@ -40,7 +40,7 @@ impl<'a> RestoreAudit<'a> {
     pub(crate) fn new(
         session: &'a Session,
         connection: Option<Arc<FleetClient>>,
-        backup: &'a PointInfo,
+        backup: &'a BackupInfo,
         targets: &[Box<dyn RestoreTarget>],
         mode: RestoreMode,
     ) -> Self {
@@ -51,7 +51,7 @@ impl<'a> RestoreAudit<'a> {
     pub(super) fn of_kinds<'k>(
         session: &'a Session,
         connection: Option<Arc<FleetClient>>,
-        backup: &'a PointInfo,
+        backup: &'a BackupInfo,
         kinds: impl Iterator<Item = &'k str>,
         is_dry_run: bool,
     ) -> Self {

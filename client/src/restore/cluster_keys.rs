@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
+use backup::OpenedBackup;
+use backup::restore::RestorePlan;
+use backup::store::BackupSelector;
 use bundle::{BundleOrigin, Keyring};
-use point::OpenedPoint;
-use point::point_store::PointSelector;
-use point::restore::RestorePlan;
 use proto::v1::ReadPurpose;
 use proto_types::Code;
 
@@ -17,7 +17,7 @@ use crate::{Error, Result};
 /// Provides the parts of a plan that restore the cluster key with the keys of the newest backup.
 pub(super) async fn attach_current_keys(
     context: &RestoreContext<'_>,
-    opened: &OpenedPoint,
+    opened: &OpenedBackup,
     plan: &mut RestorePlan<'_>,
 ) {
     let observer = context.session.observer();
@@ -42,11 +42,11 @@ pub(super) async fn attach_current_keys(
 
 async fn newest_keyring(
     context: &RestoreContext<'_>,
-    opened: &OpenedPoint,
+    opened: &OpenedBackup,
 ) -> Result<Arc<Keyring>> {
     let cluster = &opened.info().cluster_name;
     let found =
-        find_backup(context.session, cluster, PointSelector::Newest, ReadPurpose::Restore).await?;
+        find_backup(context.session, cluster, BackupSelector::Newest, ReadPurpose::Restore).await?;
     let newest = found.open(context.key, context.session).await?;
     // A coordinator could encrypt keys of its choice for the recovery key, but it cannot include a
     // key of the restored backup.

@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use point::OpenedPoint;
-use point::point_store::PointInfo;
-use point::restore::{
+use backup::OpenedBackup;
+use backup::restore::{
     ConflictPolicy, ItemOutcome, ItemReport, ReadinessReport, RestoreAction, RestoreError,
     RestoreItemSelection, RestoreMode, RestoreOptions, RestorePlan, RestoreRun, RestoreTarget,
     incomplete_sources,
 };
-use point::source::drill::{error_text, is_backup_defect};
-use point::text::escape::plain;
+use backup::source::drill::{error_text, is_backup_defect};
+use backup::store::BackupInfo;
+use backup::text::escape::plain;
 use proto::identity::{Principal, Role};
 use proto::tls::TlsMaterial;
 use proto::v1::tasks_client::TasksClient;
@@ -20,7 +20,7 @@ use serde::Serialize;
 use source_kubernetes::KubeConnection;
 use source_kubernetes::restore::ScratchCluster;
 
-use crate::backup::{BackupRef, LocatedPoint, PointKey, TrustView};
+use crate::backup::{BackupKey, BackupRef, LocatedBackup, TrustView};
 use crate::datetime::format_millis;
 use crate::restore::RestoreAudit;
 use crate::{Client, Error, Result};
@@ -113,20 +113,22 @@ struct RestoreDrillOutcome {
 }
 
 impl Client {
-    /// Returns the record of the agent's drill of the backup `point` that was recorded at `time`
+    /// Returns the record of the agent's drill of the backup `backup` that was recorded at `time`
     /// (RFC 3339), if the coordinators still have it.
     #[proto::boxed]
     pub async fn find_agent_drill(
         &self,
-        point: &str,
+        backup: &str,
         time: &str,
     ) -> Result<Option<DrillRecordView>> {
-        let cluster = point.split('@').next().unwrap_or_default();
+        let cluster = backup.split('@').next().unwrap_or_default();
         let drills = self.recent_drills(cluster).await?.into_iter().rev();
         let drills =
             drills.filter(|it| it.user.is_empty() && format_millis(it.recorded_ms) == time);
         let results = drills.filter_map(|drill| DrillResult::try_from(&drill.result?).ok());
-        Ok(results.map(|result| DrillRecordView::of(cluster, &result)).find(|it| it.point == point))
+        Ok(results
+            .map(|result| DrillRecordView::of(cluster, &result))
+            .find(|it| it.point == backup))
     }
 
     /// Returns the drills of a cluster that the coordinators still have, oldest first.
@@ -153,11 +155,10 @@ impl Client {
     pub async fn run_restore_drill(
         &self,
         request: &RestoreDrillRequest,
-        key: &PointKey,
+        key: &BackupKey,
     ) -> Result<RestoreDrillView> {
         let (tls, backup) = (self.config.tls.load()?, &request.backup);
-        if !matches!(tls.identity().party, Principal::Operator { role, .. } if role >= Role::Operator)
-        {
+        if !matches!(tls.identity().party, Principal::User { role, .. } if role >= Role::Operator) {
             let message = "cannot run a drill: it requires the operator role";
             return Err(Error::new(Code::PermissionDenied, message));
         }
@@ -177,7 +178,7 @@ impl Client {
         let store = found.store.clone();
         let RestoreDrillOutcome { items, error, objects } =
             self.open_and_restore(found, key, request, &scratch).await?;
-        let (info, depth) = (store.point(), DrillDepth::Restore);
+        let (info, depth) = (store.backup(), DrillDepth::Restore);
         let (sequence, manifest) = (info.sequence, info.manifest);
         let (duration_ms, finished) = (clock.elapsed_millis().saturating_sub(started), clock.now());
         let result = DrillResult { sequence, manifest, depth, items, duration_ms, finished, error };
@@ -189,8 +190,8 @@ impl Client {
     /// Turns the errors that show a defect of the backup into a failed outcome.
     async fn open_and_restore(
         &self,
-        found: LocatedPoint,
-        key: &PointKey,
+        found: LocatedBackup,
+        key: &BackupKey,
         request: &RestoreDrillRequest,
         scratch: &ScratchCluster,
     ) -> Result<RestoreDrillOutcome> {
@@ -212,7 +213,7 @@ impl Client {
 
     async fn restore_into(
         &self,
-        opened: &OpenedPoint,
+        opened: &OpenedBackup,
         request: &RestoreDrillRequest,
         scratch: &ScratchCluster,
     ) -> Result<RestoreDrillOutcome> {
@@ -275,15 +276,15 @@ impl Client {
         }
         let sources: Vec<&str> = restored.plan.sources().iter().map(String::as_str).collect();
         let incomplete = incomplete_sources(opened);
-        let incomplete = incomplete.iter().find(|proof| sources.contains(&proof.source.as_str()));
+        let incomplete = incomplete.iter().find(|status| sources.contains(&status.source.as_str()));
         if let Some(code) = reports.clone().find_map(|report| report.problem()) {
             // Objects also fail when the scratch cluster goes away, which says nothing about them.
             scratch.check_reachable().await?;
             outcome.error = error_text(code, &sources);
-        } else if let Some(proof) = incomplete {
-            let (source, reason) = (plain(&proof.source), plain(&proof.reason));
+        } else if let Some(status) = incomplete {
+            let (source, reason) = (plain(&status.source), plain(&status.reason));
             self.observer().warn(&format!("the source {source} is not complete: {reason}"));
-            outcome.error = error_text(Code::Partial, &[&proof.source]);
+            outcome.error = error_text(Code::Partial, &[&status.source]);
         }
         Ok(outcome)
     }
@@ -291,7 +292,7 @@ impl Client {
     async fn record_drill(
         &self,
         tls: &TlsMaterial,
-        info: &PointInfo,
+        info: &BackupInfo,
         result: &DrillResult,
     ) -> Result<()> {
         let request = v1::RecordDrillRequest {

@@ -1,14 +1,14 @@
 //! Refuses an enrolled cluster as the target of a drill.
 
-use point::point_store::PointSelector;
-use point::text::escape::plain;
+use backup::store::BackupSelector;
+use backup::text::escape::plain;
 use proto::v1::tasks_client::TasksClient;
 use proto::v1::{self, ReadPurpose};
 use proto_types::Code;
 use source_kubernetes::restore::ScratchCluster;
 
 use super::drill::RestoreDrillRequest;
-use crate::backup::PointKey;
+use crate::backup::BackupKey;
 use crate::name_list::first_names;
 use crate::{Client, Error, Result};
 
@@ -19,7 +19,7 @@ impl Client {
     pub(super) async fn require_scratch_cluster(
         &self,
         request: &RestoreDrillRequest,
-        key: &PointKey,
+        key: &BackupKey,
         scratch: &ScratchCluster,
     ) -> Result<()> {
         let (backup, clusters) = (&request.backup, self.clusters(false).await?);
@@ -80,10 +80,10 @@ impl Client {
     async fn is_in_newest_backup(
         &self,
         cluster: &str,
-        key: &PointKey,
+        key: &BackupKey,
         scratch: &ScratchCluster,
     ) -> Result<bool> {
-        let found = self.locate(cluster, PointSelector::Newest, ReadPurpose::Read).await?;
+        let found = self.locate(cluster, BackupSelector::Newest, ReadPurpose::Read).await?;
         let opened = found.open(key, &self.session).await?;
         Ok(scratch.is_origin_of(&opened).await?)
     }

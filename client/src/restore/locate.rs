@@ -1,20 +1,20 @@
 //! Locates the backup to restore, on the coordinators, in a bucket or in an export file.
 
+use backup::OpenedBackup;
+use backup::store::RecencyClaim;
+use backup::text::escape::plain;
 use jiff::tz::TimeZone;
-use point::OpenedPoint;
-use point::point_store::RecencyClaim;
-use point::text::escape::plain;
 use proto::v1::ReadPurpose;
 use proto_types::{Code, LogTime};
 
 use super::RestoreContext;
 use crate::backup::formats::server_file::ServerFile;
 use crate::backup::{
-    BackupLocation, LocatedPoint, find_backup, open_export_file, point_not_found_at,
+    BackupLocation, LocatedBackup, backup_not_found_at, find_backup, open_export_file,
 };
 use crate::{Result, datetime};
 
-pub(super) async fn find(context: &RestoreContext<'_>) -> Result<LocatedPoint> {
+pub(super) async fn find(context: &RestoreContext<'_>) -> Result<LocatedBackup> {
     let (cluster, selector, at) = match context.backup {
         BackupLocation::File { path, partial } => {
             let Some(kind) = ServerFile::detect(path) else {
@@ -22,13 +22,13 @@ pub(super) async fn find(context: &RestoreContext<'_>) -> Result<LocatedPoint> {
             };
             let store =
                 kind.open(path, (&context.request.targets, context.key), context.session).await?;
-            return Ok(LocatedPoint::without_fleet(store));
+            return Ok(LocatedBackup::without_fleet(store));
         }
         BackupLocation::Fleet { cluster, selector, at } => (cluster, *selector, at.as_ref()),
     };
     match find_backup(context.session, cluster, selector, ReadPurpose::Restore).await {
         Err(error) if at.is_some() && error.code() == Code::PointNotFound => {
-            let error = point_not_found_at(error, cluster, at);
+            let error = backup_not_found_at(error, cluster, at);
             Err(match oldest_backup_hint(cluster, context).await {
                 Some(first) => error.with_remedy(first),
                 None => error,
@@ -39,8 +39,8 @@ pub(super) async fn find(context: &RestoreContext<'_>) -> Result<LocatedPoint> {
 }
 
 /// The cluster has not signed a new number, so the user must know that the backup had another.
-fn warn_if_renumbered(found: &LocatedPoint, context: &RestoreContext<'_>) {
-    let info = found.store.point();
+fn warn_if_renumbered(found: &LocatedBackup, context: &RestoreContext<'_>) {
+    let info = found.store.backup();
     if let Some(original) = info.original_sequence {
         context.session.observer().warn(&format!(
             "{}@{} was taken at {} as backup {original}, and was renumbered to merge two \
@@ -54,14 +54,14 @@ fn warn_if_renumbered(found: &LocatedPoint, context: &RestoreContext<'_>) {
 
 /// Returns a remedy that names the cluster's oldest backup, for when the requested time is earlier.
 async fn oldest_backup_hint(cluster: &str, context: &RestoreContext<'_>) -> Option<String> {
-    let first = context.session.repository().ok()?.points(cluster).await.ok()?.pop()?;
+    let first = context.session.repository().ok()?.backups(cluster).await.ok()?.pop()?;
     let committed = datetime::local(LogTime::from_millis(first.committed_ms), &TimeZone::system());
     let hint = context.observer.how_to_select(&format!("{}@{}", plain(cluster), first.sequence));
     Some(format!("the oldest backup was committed at {committed}: {hint}"))
 }
 
 /// Returns the point in time by which the backup was selected, if any.
-pub(super) fn asked_at(opened: &OpenedPoint) -> Option<String> {
+pub(super) fn asked_at(opened: &OpenedBackup) -> Option<String> {
     match opened.store().offered_as() {
         RecencyClaim::At(time) => Some(datetime::rfc3339(time)),
         RecencyClaim::Newest | RecencyClaim::Exactly => None,

@@ -3,12 +3,12 @@
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-use bundle::Item;
-use point::OpenedPoint;
-use point::restore::{
+use backup::OpenedBackup;
+use backup::restore::{
     ConflictPolicy, RestoreItemSelection, RestoreOptions, RestoreStep, RestoreTarget, TargetFit,
     TargetRestore, TerminatingItem,
 };
+use bundle::Item;
 use source_directory::restore::DirectoryTarget;
 use source_kubernetes::{KubectlStep, ManifestFiles};
 
@@ -19,7 +19,7 @@ use crate::shell;
 pub struct ManifestTarget {
     directory: DirectoryTarget,
     include_secrets: bool,
-    manifests: OnceLock<OpenedPoint>,
+    manifests: OnceLock<OpenedBackup>,
 }
 
 impl ManifestTarget {
@@ -43,12 +43,12 @@ impl RestoreTarget for ManifestTarget {
 
     fn plan<'a>(
         &'a self,
-        point: &'a OpenedPoint,
+        backup: &'a OpenedBackup,
         request: RestoreOptions,
     ) -> RestoreStep<'a, Box<dyn TargetRestore + 'a>> {
         Box::pin(async move {
             let ManifestFiles { files: manifests, origins, warnings, terminating, commands } =
-                source_kubernetes::to_manifests(point, &request.choice, self.include_secrets)
+                source_kubernetes::to_manifests(backup, &request.choice, self.include_secrets)
                     .await?;
             let request = RestoreOptions { choice: RestoreItemSelection::default(), ..request };
             let mut files = self
@@ -65,10 +65,10 @@ impl RestoreTarget for ManifestTarget {
 
     fn terminating_items<'a>(
         &'a self,
-        point: &'a OpenedPoint,
+        backup: &'a OpenedBackup,
         selected: &'a [usize],
     ) -> RestoreStep<'a, Vec<TerminatingItem>> {
-        Box::pin(source_kubernetes::restore::terminating_items(point, selected))
+        Box::pin(source_kubernetes::restore::terminating_items(backup, selected))
     }
 }
 

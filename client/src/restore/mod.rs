@@ -23,15 +23,15 @@ mod undo;
 
 use std::sync::Arc;
 
-use futures::future::join;
-use point::OpenedPoint;
-use point::progress::ProgressEvent;
-pub use point::restore::{
+use backup::OpenedBackup;
+use backup::progress::ProgressEvent;
+pub use backup::restore::{
     ConflictPolicy, RestoreMode, RestoreWrites, UndoAction, UndoItem, WriteLog, WrittenItem,
 };
-use point::restore::{
+use backup::restore::{
     PlanReview, RestoreError, RestoreOptions, RestoreOutcome, RestorePlan, RestoreRun,
 };
+use futures::future::join;
 use proto_types::KeyFingerprint;
 pub use source_kubernetes::{KubeContext, list_contexts};
 
@@ -59,7 +59,7 @@ use self::undo::journal_writer::JournalWriter;
 pub use self::undo::reviewed::{UndoSummary, summarize_undo};
 pub use self::undo::{UndoObserver, UndoOptions, UndoReport, UndoRequest, UndoTargetView, undo};
 pub use crate::backup::items::targets::ServerAccess;
-use crate::backup::{BackupLocation, PointKey, TrustView, require_intact};
+use crate::backup::{BackupKey, BackupLocation, TrustView, require_intact};
 use crate::{Client, Error, ProgressUnit, Result, Session};
 
 /// If a confirmation takes longer than this, the targets are inspected again.
@@ -71,7 +71,7 @@ pub trait RestoreObserver {
     /// restore.
     fn planned(
         &self,
-        _backup: &OpenedPoint,
+        _backup: &OpenedBackup,
         _plan: &RestorePlan<'_>,
         _notes: &[String],
     ) -> Result<()> {
@@ -104,7 +104,7 @@ pub trait RestoreObserver {
     /// backup of unverified origin from a bucket to a cluster or server.
     fn confirmed_fingerprint(
         &self,
-        _backup: &OpenedPoint,
+        _backup: &OpenedBackup,
         _is_required: bool,
     ) -> Result<Option<KeyFingerprint>> {
         Ok(None)
@@ -153,7 +153,7 @@ impl Client {
     pub async fn restore(
         &self,
         backup: &BackupLocation,
-        key: &PointKey,
+        key: &BackupKey,
         request: RestoreRequest,
     ) -> Result<RestoreReport> {
         restore(&self.session, backup, key, request, &()).await
@@ -170,7 +170,7 @@ impl Client {
 pub async fn restore(
     session: &Session,
     backup: &BackupLocation,
-    key: &PointKey,
+    key: &BackupKey,
     request: RestoreRequest,
     observer: &dyn RestoreObserver,
 ) -> Result<RestoreReport> {
@@ -182,7 +182,7 @@ pub async fn restore(
 struct RestoreContext<'a> {
     session: &'a Session,
     backup: &'a BackupLocation,
-    key: &'a PointKey,
+    key: &'a BackupKey,
     request: RestoreRequest,
     options: RestoreOptions,
     observer: &'a dyn RestoreObserver,
@@ -194,7 +194,7 @@ impl<'a> RestoreContext<'a> {
     fn new(
         session: &'a Session,
         backup: &'a BackupLocation,
-        key: &'a PointKey,
+        key: &'a BackupKey,
         request: RestoreRequest,
         observer: &'a dyn RestoreObserver,
     ) -> Result<Self> {
@@ -208,7 +208,7 @@ impl<'a> RestoreContext<'a> {
         let (found, losses) =
             selection::held_backups::with_losses(&self, Box::pin(locate::find(&self))).await?;
         // `steps` owns the store, so its lease is released while the result is recorded.
-        let info = found.store.point().clone();
+        let info = found.store.backup().clone();
         let connection = session.last_connection().filter(|_| self.has_coordinators());
         let audit = RestoreAudit::new(session, connection, &info, &self.request.targets, mode);
         // Set once the plan has been shown, so that every later error reports the writes.
@@ -293,7 +293,7 @@ impl<'a> RestoreContext<'a> {
     }
 
     /// Builds the plan, and asks the targets to validate it. Changes nothing.
-    async fn plan<'p>(&'p self, opened: &'p OpenedPoint) -> Result<RestorePlan<'p>> {
+    async fn plan<'p>(&'p self, opened: &'p OpenedBackup) -> Result<RestorePlan<'p>> {
         TrustView::of(opened).warn_of_problems(self.session.observer());
         if let Err(error) = selection::missing::check_source(opened, self.request.source.as_deref())
         {
@@ -323,7 +323,7 @@ impl<'a> RestoreContext<'a> {
     /// shown plan covers the new one.
     async fn confirm<'p>(
         &'p self,
-        opened: &'p OpenedPoint,
+        opened: &'p OpenedBackup,
         plan: RestorePlan<'p>,
     ) -> Result<RestorePlan<'p>> {
         let clock = &self.session.env().clock;
@@ -342,7 +342,7 @@ impl<'a> RestoreContext<'a> {
     /// Saves the data that the plan replaces, writes the targets, and compares them with the backup.
     async fn write_targets<'p>(
         &self,
-        opened: &OpenedPoint,
+        opened: &OpenedBackup,
         plan: RestorePlan<'p>,
         audit: &RestoreAudit<'_>,
         log: &WriteLog,

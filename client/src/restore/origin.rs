@@ -2,9 +2,9 @@
 //! a cluster or server. Anyone who can write to the bucket can encrypt a backup for the public
 //! recovery key.
 
+use backup::OpenedBackup;
+use backup::text::escape::plain;
 use bundle::BundleOrigin;
-use point::OpenedPoint;
-use point::text::escape::plain;
 use proto_types::Code;
 
 use super::{RestoreContext, RestoreMode};
@@ -14,7 +14,7 @@ use crate::{Error, Result};
 
 /// Compares the backup's signer with the fingerprint that the user confirms. Fails if they differ, or
 /// if a confirmation is required and missing.
-pub(super) fn confirm(context: &RestoreContext<'_>, opened: &mut OpenedPoint) -> Result<()> {
+pub(super) fn confirm(context: &RestoreContext<'_>, opened: &mut OpenedBackup) -> Result<()> {
     let is_required = context.session.bucket().is_some()
         && !context.backup.is_file()
         && context.request.mode == RestoreMode::Apply

@@ -2,13 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
-use point::OpenedPoint;
-use point::point_store::ProofInfo;
-use point::restore::{
+use backup::OpenedBackup;
+use backup::restore::{
     ConflictPolicy, DanglingLink, ExtraItem, ItemDifference, ItemReport, PlanTotals,
     PlanValidation, PlannedItemView, ReadinessReport, RestoreAction, RestoreMode, RestoreOutcome,
     RestorePlan, RestoreTargetOutput, SafetyCopy, TargetReport, TargetRestore, incomplete_sources,
 };
+use backup::store::SourceStatusInfo;
 use serde::Serialize;
 use serde_json::{Map, Value};
 
@@ -40,7 +40,7 @@ pub struct RestoreReport {
     pub would_fail: Option<bool>,
     pub trust: TrustView,
     /// Sources that are not complete according to the signed manifest.
-    pub not_proved: Vec<ProofInfo>,
+    pub not_proved: Vec<SourceStatusInfo>,
     /// If such a source is restored, the latest earlier backup in which all restored sources are
     /// complete.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -71,7 +71,7 @@ pub struct RestoreReport {
 impl RestoreReport {
     pub(super) fn of(
         context: &RestoreContext<'_>,
-        opened: &OpenedPoint,
+        opened: &OpenedBackup,
         outcome: &RestoreOutcome<'_>,
         caveats: PlanCaveats,
         has_written: bool,
@@ -376,7 +376,7 @@ impl ReportView {
             readiness: report.readiness.clone(),
             safety_file: report.safety_file().map(Path::to_owned),
             safety_point: match &report.kept {
-                Some(SafetyCopy::Point(point)) => Some(point.clone()),
+                Some(SafetyCopy::Backup(backup)) => Some(backup.clone()),
                 Some(SafetyCopy::File(_)) | None => None,
             },
             compared: report.compared,

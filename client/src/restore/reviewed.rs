@@ -3,8 +3,8 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-use point::OpenedPoint;
-use point::restore::{
+use backup::OpenedBackup;
+use backup::restore::{
     ExtraItem, ItemDifference, PlanReview, PlanTotals, PlanValidation, RestoreMode, RestoreOutcome,
     RestorePlan, TargetReport, TargetRestore, TargetReview, incomplete_sources,
 };
@@ -12,7 +12,7 @@ use source_kubernetes::restore::readiness_summary;
 
 use super::{RestoreContext, RestoreObserver, RestoreReport, RestoreRequest, UndoCommand};
 use crate::backup::items::targets::escaped;
-use crate::backup::{BackupLocation, PointKey, status_word};
+use crate::backup::{BackupKey, BackupLocation, status_word};
 use crate::restore::agent_reinstall::{RepeatedArgs, is_key_flag};
 use crate::{Error, Result, Session, shell};
 
@@ -88,7 +88,7 @@ impl TargetSummary {
 pub async fn preview(
     session: &Session,
     backup: &BackupLocation,
-    key: &PointKey,
+    key: &BackupKey,
     request: RestoreRequest,
 ) -> RestoreSummary {
     summarize(session, backup, key, request, None, &[]).await
@@ -100,7 +100,7 @@ pub async fn preview(
 pub async fn restore_as_previewed(
     session: &Session,
     backup: &BackupLocation,
-    key: &PointKey,
+    key: &BackupKey,
     request: RestoreRequest,
     preview: &RestoreSummary,
 ) -> RestoreSummary {
@@ -114,7 +114,7 @@ pub async fn restore_as_previewed(
 pub async fn summarize(
     session: &Session,
     backup: &BackupLocation,
-    key: &PointKey,
+    key: &BackupKey,
     request: RestoreRequest,
     preview: Option<&RestoreSummary>,
     args: &[String],
@@ -165,7 +165,7 @@ fn exclude_patterns(part: &dyn TargetRestore) -> BTreeMap<String, String> {
 impl RestoreObserver for SummaryRecorder<'_> {
     fn planned(
         &self,
-        backup: &OpenedPoint,
+        backup: &OpenedBackup,
         plan: &RestorePlan<'_>,
         notes: &[String],
     ) -> Result<()> {

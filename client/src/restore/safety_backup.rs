@@ -1,9 +1,9 @@
 //! Finds a backup that contains the data that a restore is about to overwrite, so that no safety
 //! file is needed.
 
-use point::OpenedPoint;
-use point::point_store::PointSelector;
-use point::restore::RestorePlan;
+use backup::OpenedBackup;
+use backup::restore::RestorePlan;
+use backup::store::BackupSelector;
 use proto::v1::ReadPurpose;
 
 use super::RestoreContext;
@@ -13,11 +13,11 @@ use crate::backup::{BackupOptions, find_backup, request_backup};
 /// With `None`, a safety file is written instead.
 pub(super) async fn find_or_take(
     context: &RestoreContext<'_>,
-    opened: &OpenedPoint,
+    opened: &OpenedBackup,
     plan: &RestorePlan<'_>,
-) -> Option<OpenedPoint> {
+) -> Option<OpenedBackup> {
     let is_elsewhere = !context.has_coordinators() || context.request.is_other_cluster;
-    if is_elsewhere || !plan.needs_point() {
+    if is_elsewhere || !plan.needs_backup() {
         return None;
     }
     for made in [false, true] {
@@ -41,9 +41,9 @@ pub(super) async fn find_or_take(
     None
 }
 
-async fn newest(context: &RestoreContext<'_>, opened: &OpenedPoint) -> Option<OpenedPoint> {
+async fn newest(context: &RestoreContext<'_>, opened: &OpenedBackup) -> Option<OpenedBackup> {
     let cluster = &opened.info().cluster_name;
     let found =
-        find_backup(context.session, cluster, PointSelector::Newest, ReadPurpose::Restore).await;
+        find_backup(context.session, cluster, BackupSelector::Newest, ReadPurpose::Restore).await;
     found.ok()?.open(context.key, context.session).await.ok()
 }

@@ -11,7 +11,7 @@ use proto::v1;
 use proto::v1::enrolment_client::EnrolmentClient;
 use proto_types::{AdminAdmission, Code};
 
-use crate::access::enrollment::{self, EnrolledOperator};
+use crate::access::enrollment::{self, UserEnrollment};
 use crate::access::tokens::enroll::{EnrollToken, TokenKind};
 use crate::keyring::recovery::LoadedRecoveryKey;
 use crate::{Error, Result};
@@ -38,7 +38,7 @@ pub async fn recover_admin(
     recovery: &LoadedRecoveryKey,
     directory: &Path,
     env: &Env,
-) -> Result<EnrolledOperator> {
+) -> Result<UserEnrollment> {
     let tls = config.tls.load()?;
     let fleet = config.fleet.id;
     let others = config.members.values().map(|member| member.address.clone());
@@ -85,7 +85,7 @@ pub async fn recover_admin(
         )
         .with_remedy("start the coordinator so that it updates its CA file, then retry")
     })?;
-    enrollment::operator(&token, directory, env).await
+    enrollment::user(&token, directory, env).await
 }
 
 #[cfg(test)]

@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use backup::text::escape;
 use bundle::RecoveryPublic;
-use point::text::escape;
 use proto::authority::{PrivateKey, certificates_of};
 use proto::env::Env;
 use proto::identity::Principal;

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use point::source::configs_of;
+use backup::source::configs_of;
 use source_kubernetes::{KubeApi, KubeConnection, KubernetesConfig, RbacAccount, ServedKinds};
 use source_neuvector::NeuVectorConfig;
 use source_vault::VaultConfig;

@@ -13,14 +13,18 @@ use proto::identity::{Identity, Principal, Role};
 use proto::tls::ClientTls;
 use proto_types::{FleetId, NodeId};
 
-use crate::connection::operator_files::OperatorFiles;
+use crate::connection::user_files::UserFiles;
 use crate::files::private;
 use crate::files::staging::StagingDir;
 use crate::server::coordinator_files::{CONFIG, CoordinatorFiles, TLS};
 use crate::{Error, Result};
 
+// The released name.
+#[doc(hidden)]
+pub use self::USER_DIR as OPERATOR;
+
 /// Directory for the first admin's files, next to the coordinator's config.
-pub const OPERATOR: &str = "operator";
+pub const USER_DIR: &str = "operator";
 
 /// A fleet's identity and a new intermediate CA, from which its first coordinator is created. The
 /// root's private key is included only in encrypted form.
@@ -131,7 +135,7 @@ impl FleetSeed {
 
     fn temporary_tls(&self, name: &str, role: Role, env: &Env) -> Result<ClientTls> {
         let (intermediate, root) = self.authority(env)?;
-        let party = Principal::Operator { name: name.to_owned(), role };
+        let party = Principal::User { name: name.to_owned(), role };
         let (key, term) = (PrivateKey::generate()?, CertificateTerms::first(&party));
         let identity = Identity { fleet: self.id, party };
         let (now, random) = (env.clock.now(), &*env.random);
@@ -170,24 +174,24 @@ pub struct FirstNode {
 /// files. Returns `ALREADY_EXISTS` if the directory has other content.
 pub fn initialize(seed: &FleetSeed, node: &FirstNode, directory: &Path, env: &Env) -> Result<()> {
     let staging = StagingDir::begin(directory, CONFIG)?;
-    point::files::git_ignore::ignore_everything_in(staging.path())?;
+    backup::files::git_ignore::ignore_everything_in(staging.path())?;
     let (now, random) = (env.clock.now(), &*env.random);
     let fleet = seed.handoff(env)?;
 
-    let admin = Principal::Operator { name: node.operator.clone(), role: Role::Admin };
+    let admin = Principal::User { name: node.operator.clone(), role: Role::Admin };
     let key = PrivateKey::generate()?;
     let identity = Identity { fleet: seed.id, party: admin };
     let term = CertificateTerms::first_admin(&identity.party);
     let admin = fleet.intermediate.certify(&identity, &key, &term, now, random)?;
     if node.writes_operator_files {
-        OperatorFiles {
+        UserFiles {
             coordinators: vec![node.address.clone()],
             root: &fleet.roots,
             certificate: &admin.chain,
             key: &key.to_pem(),
             recovery: seed.recovery,
         }
-        .write(&staging.path().join(OPERATOR))?;
+        .write(&staging.path().join(USER_DIR))?;
     }
     write_coordinator(&fleet, node, Some(&admin.chain), staging.path(), env)?;
     staging.finish()
@@ -202,7 +206,7 @@ pub fn initialize_recovering(
     env: &Env,
 ) -> Result<()> {
     let staging = StagingDir::begin(directory, CONFIG)?;
-    point::files::git_ignore::ignore_everything_in(staging.path())?;
+    backup::files::git_ignore::ignore_everything_in(staging.path())?;
     let tls = staging.path().join(TLS);
     private::make_directory(&tls)?;
     private::create(&tls.join(RECOVERING_FILE), b"")?;

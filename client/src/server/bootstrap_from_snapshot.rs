@@ -4,9 +4,9 @@
 use std::path::Path;
 use std::time::Duration;
 
+use backup::text::escape;
 use coordinator_core::State;
 use coordinator_snapshot::RestorableSnapshot;
-use point::text::escape;
 use proto::ca_rotation::FormerRoot;
 use proto::env::Env;
 use proto::fleet_client::{FleetClient as Client, RetryPolicy};

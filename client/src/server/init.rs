@@ -3,10 +3,10 @@
 
 use std::path::{Path, PathBuf};
 
+use backup::text::escape;
 use coordinator::bucket_occupancy::{Installation, require_vacant};
 use coordinator::config::{BackupLocations, Config, SharedFleetSettings};
 use coordinator_policy::PolicyFile;
-use point::text::escape;
 use proto_types::Code;
 use serde::Serialize;
 
@@ -14,7 +14,7 @@ use crate::files::keys;
 use crate::files::staging::StagingDir;
 use crate::fleet::policies;
 use crate::keyring::recovery::LoadedRecoveryKey;
-use crate::server::bootstrap::{self, FirstNode, FleetSeed, OPERATOR};
+use crate::server::bootstrap::{self, FirstNode, FleetSeed, USER_DIR};
 use crate::server::bootstrap_from_snapshot::{self, DEFAULT_ADMIN_NAME};
 use crate::server::coordinator_files::{CONFIG, advertised_address};
 use crate::server::snapshots;
@@ -104,8 +104,8 @@ pub async fn initialize_fleet(
     let data_dir = options
         .data_dir
         .map(|path| std::path::absolute(&path).map_err(|error| Error::io("use", &path, &error)));
-    let operator = options.operator.as_deref();
-    let (seed, id, operator) = match (&options.from_snapshot, &options.name) {
+    let user = options.operator.as_deref();
+    let (seed, id, user) = match (&options.from_snapshot, &options.name) {
         (Some(file), _) => {
             let recovery = load_key()?;
             let found =
@@ -116,11 +116,7 @@ pub async fn initialize_fleet(
                 bootstrap_from_snapshot::require_lost(&seed, &found, session.env()).await?;
             }
             let id = found.first_node(session.env().clock.now());
-            (
-                seed,
-                id,
-                bootstrap_from_snapshot::free_name(operator, |name| found.knows_operator(name)),
-            )
+            (seed, id, bootstrap_from_snapshot::free_name(user, |name| found.knows_user(name)))
         }
         (None, Some(name)) => {
             let public = options.recovery_key.as_deref().ok_or_else(|| {
@@ -132,8 +128,8 @@ pub async fn initialize_fleet(
                 .with_remedy("pass recovery.pub with --recovery-pub, and omit the shares")
             })?;
             let recovery = keys::recovery_public(public)?;
-            let operator = operator.unwrap_or(DEFAULT_ADMIN_NAME).to_owned();
-            (FleetSeed::generate(name, recovery, session.env())?, 1, operator)
+            let user = user.unwrap_or(DEFAULT_ADMIN_NAME).to_owned();
+            (FleetSeed::generate(name, recovery, session.env())?, 1, user)
         }
         (None, None) => return Err(Error::usage("pass --name or --from-snapshot").with_flags()),
     };
@@ -152,7 +148,7 @@ pub async fn initialize_fleet(
         address,
         metrics_listen: options.metrics_listen,
         data_dir: data_dir.transpose()?,
-        operator,
+        operator: user,
         writes_operator_files: true,
     };
     bootstrap::initialize(&seed, &node, &options.dir, session.env())?;
@@ -164,7 +160,7 @@ pub async fn initialize_fleet(
         address: node.address,
         config: options.dir.join(CONFIG),
         operator: node.operator,
-        operator_dir: options.dir.join(OPERATOR),
+        operator_dir: options.dir.join(USER_DIR),
         directory: options.dir,
         recovery_key_fingerprint: seed.recovery.fingerprint().to_string(),
         settings: node.settings.sections(),

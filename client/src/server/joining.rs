@@ -5,10 +5,10 @@
 
 use std::path::{Path, PathBuf};
 
+use backup::text::escape;
 use bundle::RecoveryPublic;
 use coordinator::config::{Config, SettingsFile, SharedFleetSettings};
 use coordinator::maintenance::recover::require_member;
-use point::text::escape;
 use proto::authority::{
     IntermediateCa, PrivateKey, certificate_digest, certificate_pem, certificates_of,
 };

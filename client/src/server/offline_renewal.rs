@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
+use backup::text::escape;
 use bundle::open_authority;
 use coordinator::config::{AuthorityFiles, Config};
 use coordinator::maintenance::offline::OfflineDataDir;
-use point::text::escape;
 use proto::authority::{
     CertificateMetadata, CertificateTerms, EXPIRY_WARNING_MS, IntermediateCa, RootCa,
     certificate_digest, certificates_of,
@@ -31,13 +31,13 @@ pub struct RenewedView {
     pub operator: Option<String>,
 }
 
-/// Renews a coordinator's certificate, and that of the user in the `operator` directory. With
+/// Renews a coordinator's certificate, and that of the user in `user_dir`. With
 /// the recovery key, also renews the intermediate CA in `files`.
 pub fn renew(
     config: &Config,
     files: &AuthorityFiles,
     recovery: Option<&LoadedRecoveryKey>,
-    operator: Option<&Path>,
+    user_dir: Option<&Path>,
     env: &Env,
     observer: &dyn Observer,
 ) -> Result<RenewedView> {
@@ -61,13 +61,13 @@ pub fn renew(
     let identity = Identity { fleet: config.fleet.id, party };
     let term = CertificateTerms { generation: 0, life_ms };
     let ends = certify(&authority, &config.tls, &identity, &term, env)?;
-    let operator = operator.map(|dir| renew_operator(dir, config, &authority, env)).transpose()?;
+    let user = user_dir.map(|dir| renew_user(dir, config, &authority, env)).transpose()?;
     Ok(RenewedView {
         node_id: NodeId::get(config.node_id),
         certificate_ends: datetime::rfc3339(ends),
         authority_ends: datetime::rfc3339(authority.expires_at()),
         authority_renewed,
-        operator,
+        operator: user,
     })
 }
 
@@ -161,7 +161,7 @@ fn certify(
 
 /// Renews a user's certificate with the same identity and generation, so that a revoked user stays
 /// revoked.
-fn renew_operator(
+fn renew_user(
     directory: &Path,
     config: &Config,
     authority: &IntermediateCa,
@@ -170,7 +170,7 @@ fn renew_operator(
     let files = crate::Config::load(directory)?.tls;
     let leaf = certificates_of(&read(&files.certificate)?)?.remove(0);
     let identity = Identity::from_certificate(&leaf)?;
-    if identity.fleet != config.fleet.id || !matches!(identity.party, Principal::Operator { .. }) {
+    if identity.fleet != config.fleet.id || !matches!(identity.party, Principal::User { .. }) {
         return Err(Error::new(
             Code::WrongFleet,
             format!("{} is not a user certificate of this fleet", escape::path(&files.certificate)),

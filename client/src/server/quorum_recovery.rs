@@ -2,13 +2,13 @@
 
 use std::path::Path;
 
+use backup::text::escape::plain;
 use coordinator::config::Config;
 use coordinator::maintenance::recover::{
     ForcedRecoveryPlan, ResponsivePeer, examine, force, is_unneeded, responsive_peers,
 };
 use coordinator::state::divergence::RUNBOOK;
 use jiff::tz::TimeZone;
-use point::text::escape::plain;
 use proto_types::{Code, count};
 use serde::Serialize;
 
@@ -53,8 +53,8 @@ impl RecoveredView {
             committed_index: plan.committed_index.get(),
             index,
             lost_bundles: plan.lost_bundles,
-            lost_points: plan.lost_points,
-            points: plan.points,
+            lost_points: plan.lost_backups,
+            points: plan.backups,
         }
     }
 }
@@ -159,8 +159,8 @@ fn confirmation_warnings(
             "It is missing {}: {} of {} backups cannot be fully restored unless you find their \
              bundles on an old disk.",
             count(plan.lost_bundles, "bundle"),
-            plan.lost_points,
-            plan.points
+            plan.lost_backups,
+            plan.backups
         ));
     }
     for other in responsive {

@@ -18,7 +18,8 @@ pub struct CertificatesConfig {
     /// Lifetime of agent certificates. Defaults to 90 days.
     pub agent_seconds: Option<u64>,
     /// Lifetime of user certificates. Defaults to 90 days.
-    pub operator_seconds: Option<u64>,
+    #[serde(rename = "operator_seconds")]
+    pub user_seconds: Option<u64>,
     /// Lifetime of coordinator certificates. Defaults to one year.
     pub coordinator_seconds: Option<u64>,
 }
@@ -27,7 +28,7 @@ impl CertificatesConfig {
     pub(super) fn check(self, problems: &mut Vec<String>) {
         let all = [
             ("agent_seconds", self.agent_seconds),
-            ("operator_seconds", self.operator_seconds),
+            ("operator_seconds", self.user_seconds),
             ("coordinator_seconds", self.coordinator_seconds),
         ];
         for (key, seconds) in all {
@@ -43,7 +44,7 @@ impl CertificatesConfig {
     pub fn life_ms(self, party: &Principal) -> u64 {
         let seconds = match party {
             Principal::Agent(_) => self.agent_seconds,
-            Principal::Operator { .. } => self.operator_seconds,
+            Principal::User { .. } => self.user_seconds,
             Principal::Coordinator(_) => self.coordinator_seconds,
         };
         seconds.map_or_else(|| default_life_ms(party), |seconds| seconds.saturating_mul(1000))
@@ -52,7 +53,7 @@ impl CertificatesConfig {
     /// Returns the maximum connection age, a fraction of the lifetime that remains when a
     /// certificate is renewed.
     pub fn connection_age(self) -> Duration {
-        let all = [self.agent_seconds, self.operator_seconds, self.coordinator_seconds];
+        let all = [self.agent_seconds, self.user_seconds, self.coordinator_seconds];
         let shortest = all.into_iter().flatten().min();
         let share = shortest.map(|seconds| Duration::from_secs((seconds / 6).max(1)));
         share.map_or(CONNECTION_AGE_MAX, |share| share.min(CONNECTION_AGE_MAX))

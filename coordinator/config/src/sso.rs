@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use coordinator_core::{ClusterLimit, OperatorRole, PolicySelectorTerm};
+use coordinator_core::{ClusterLimit, PolicySelectorTerm, UserRole};
 use jiff::SignedDuration;
 use proto::label_selector::LabelSelector;
 pub use proto::web_client::is_secure_url;
@@ -42,7 +42,7 @@ pub struct SsoGroup {
     /// The value in the groups claim.
     pub group: String,
     /// The members' role.
-    pub role: OperatorRole,
+    pub role: UserRole,
     /// The members' cluster limit.
     pub limit: Option<ClusterLimit>,
 }
@@ -123,7 +123,7 @@ impl SsoGroupFile {
         if self.group.is_empty() {
             return Err("the name must not be empty".to_owned());
         }
-        let role = [OperatorRole::Viewer, OperatorRole::Operator, OperatorRole::Admin]
+        let role = [UserRole::Viewer, UserRole::Operator, UserRole::Admin]
             .into_iter()
             .find(|role| role.as_str() == self.role)
             .ok_or("role must be viewer, operator or admin")?;

@@ -327,7 +327,7 @@ proto_types::finding_kinds! {
     /// has not passed yet.
     /// Examples are deleting a cluster with all of its backups, and changing a policy or label so
     /// that fewer backups are kept.
-    ACT_WAITS = "act-waits", Warning, ByItself,
+    CHANGE_PENDING = "act-waits", Warning, ByItself,
         "review the change with `strongroom pending list`; to approve it, have another admin run \
          `strongroom pending approve ID`; to cancel it, run `strongroom pending cancel ID`";
     /// A deleted cluster's keys may still be on the disks of some coordinators.

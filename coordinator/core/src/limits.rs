@@ -37,12 +37,12 @@ pub const DROPPED_MAX: usize = CONFIG_BUNDLES_MAX + 4;
 /// Maximum number of holders that a commit lists for a bundle.
 pub const HOLDERS_MAX: usize = 16;
 /// Maximum number of sources per backup.
-pub const PROOFS_MAX: usize = 16;
+pub const SOURCE_STATUSES_MAX: usize = 16;
 /// Maximum length of a source name.
 pub const SOURCE_BYTES_MAX: usize = 32;
 /// Maximum length of the reason for a source's backup status.
 pub const REASON_BYTES_MAX: usize = 200;
-/// Maximum size of a commit's log entry, as estimated by `CommitPoint::entry_bytes`.
+/// Maximum size of a commit's log entry, as estimated by `CommitBackup::entry_bytes`.
 pub const COMMIT_BYTES_MAX: u64 = 4096;
 pub use proto_types::INLINE_BYTES_MAX;
 
@@ -168,7 +168,7 @@ pub const ZONE_CHANGES_MAX: usize = 400;
 /// Maximum number of backup ranges in one prune command.
 pub const REMOVED_RUNS_MAX: usize = 128;
 /// Maximum number of backups that one log entry prunes. Commits are blocked while it is applied.
-pub const REMOVED_POINTS_MAX: usize = 4096;
+pub const REMOVED_BACKUPS_MAX: usize = 4096;
 /// Maximum number of withdrawn pending changes that still keep backups.
 pub const WITHDRAWN_MAX: usize = 64;
 /// Maximum number of ranges of verified backups in one prune command.

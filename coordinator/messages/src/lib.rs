@@ -6,8 +6,8 @@ mod stored_text;
 
 use bytes::Bytes;
 use coordinator_core::{
-    Cluster, Finding, FindingKey, FindingScope, Loss, PointRow, PrincipalId, PrincipalRow, Proof,
-    ProofState, State,
+    BackupRow, Cluster, Completeness, Finding, FindingKey, FindingScope, Loss, PrincipalId,
+    PrincipalRow, SourceStatus, State,
 };
 use proto::v1;
 use proto_types::{BundleId, Sequence};
@@ -67,23 +67,25 @@ pub fn is_revoked(state: &State, row: &Cluster) -> bool {
     state.principal(&PrincipalId::Agent(row.id)).is_some_and(PrincipalRow::is_revoked)
 }
 
-fn proof(row: &Proof) -> v1::SourceProof {
+fn source_status(row: &SourceStatus) -> v1::SourceProof {
     let (state, reason) = match &row.state {
-        ProofState::Proved => (v1::ProofState::Proved, String::new()),
-        ProofState::Unproved { reason } => (v1::ProofState::Unproved, stored_text::reason(reason)),
-        ProofState::Failed { reason } => (v1::ProofState::Failed, reason.clone()),
+        Completeness::Complete => (v1::ProofState::Proved, String::new()),
+        Completeness::Incomplete { reason } => {
+            (v1::ProofState::Unproved, stored_text::reason(reason))
+        }
+        Completeness::Failed { reason } => (v1::ProofState::Failed, reason.clone()),
     };
     v1::SourceProof { source: row.source.clone(), state: state.into(), reason }
 }
 
 /// Converts a backup to its message, without the bundle list.
-pub fn point(state: &State, row: &PointRow, cluster: &Cluster) -> v1::Point {
-    point_with_counts(row, cluster, state.bundle_counts(row))
+pub fn backup(state: &State, row: &BackupRow, cluster: &Cluster) -> v1::Point {
+    backup_with_counts(row, cluster, state.bundle_counts(row))
 }
 
 /// Converts a backup, which the state may no longer have, to its message.
-pub fn point_with_counts(
-    row: &PointRow,
+pub fn backup_with_counts(
+    row: &BackupRow,
     cluster: &Cluster,
     counts: coordinator_core::BundleCounts,
 ) -> v1::Point {
@@ -100,7 +102,7 @@ pub fn point_with_counts(
         log_index: row.index.get(),
         epoch: row.epoch.get(),
         lineage: row.lineage,
-        proofs: row.proofs.iter().map(proof).collect(),
+        proofs: row.source_statuses.iter().map(source_status).collect(),
         items: row.items,
         logical_bytes: row.logical_bytes,
         added_bytes: row.stored_bytes_added,
@@ -116,13 +118,13 @@ pub fn point_with_counts(
 }
 
 /// Returns the backup's bundles that the log records as stored in the bucket.
-pub fn in_bucket<'a>(state: &'a State, row: &'a PointRow) -> impl Iterator<Item = &'a BundleId> {
+pub fn in_bucket<'a>(state: &'a State, row: &'a BackupRow) -> impl Iterator<Item = &'a BundleId> {
     row.needs.iter().filter(|id| state.bundle(id).is_some_and(|bundle| bundle.object.is_some()))
 }
 
 /// Converts a backup to its message, including its bundles and the nodes that hold them.
-pub fn point_with_bundles(state: &State, row: &PointRow, cluster: &Cluster) -> v1::Point {
-    let mut message = point(state, row, cluster);
+pub fn backup_with_bundles(state: &State, row: &BackupRow, cluster: &Cluster) -> v1::Point {
+    let mut message = backup(state, row, cluster);
     message.bundles = row
         .needs
         .iter()

@@ -4,7 +4,7 @@
 //! from the same log entry (invariant R1), so that text never changes in the state.
 
 use coordinator_core::finding_kinds::{
-    ACT_WAITS, KEY_LINEAGE_UNAPPROVED, RECOVERED_BY_FORCE, RESTORED,
+    CHANGE_PENDING, KEY_LINEAGE_UNAPPROVED, RECOVERED_BY_FORCE, RESTORED,
 };
 
 /// Pairs of a stored phrase and its displayed form, applied in order.
@@ -95,7 +95,7 @@ const LOSS: Phrases = &[
 /// Returns the displayed form of a finding's message or remedy.
 pub(super) fn finding(kind: &str, stored: &str) -> String {
     let tables = [
-        (ACT_WAITS.name, PENDING_CHANGE),
+        (CHANGE_PENDING.name, PENDING_CHANGE),
         (KEY_LINEAGE_UNAPPROVED.name, NEW_SIGNING_KEY),
         (RECOVERED_BY_FORCE.name, FORCED_RECOVERY),
         (RESTORED.name, SNAPSHOT_RESTORE),

@@ -22,14 +22,20 @@ impl RestorableSnapshot {
     }
 
     /// Returns `true` if the state has an issued or revoked certificate for this user.
+    pub fn knows_user(&self, name: &str) -> bool {
+        self.state.principal(&PrincipalId::User(name.to_owned())).is_some()
+    }
+
+    /// The released name of [`Self::knows_user`].
+    #[doc(hidden)]
     pub fn knows_operator(&self, name: &str) -> bool {
-        self.state.principal(&PrincipalId::Operator(name.to_owned())).is_some()
+        self.knows_user(name)
     }
 
     /// Returns `true` if the user's certificate of this generation is valid after the snapshot is
     /// restored.
-    pub fn accepts_user_certificate(&self, operator: &str, generation: u32) -> bool {
-        lets_in(self.state.principal(&PrincipalId::Operator(operator.to_owned())), generation)
+    pub fn accepts_user_certificate(&self, user: &str, generation: u32) -> bool {
+        lets_in(self.state.principal(&PrincipalId::User(user.to_owned())), generation)
     }
 
     /// Returns the largest node ID in the snapshot.
@@ -55,7 +61,7 @@ impl RestorableSnapshot {
         if steps == 0 {
             return None;
         }
-        Some(self.encode_replacement(&self.state.with_later_points(steps)))
+        Some(self.encode_replacement(&self.state.with_later_backups(steps)))
     }
 
     /// Encodes a state to restore in place of the file's, and updates the recorded size and

@@ -41,18 +41,24 @@ pub struct RestorableSnapshot {
 
 impl RestorableSnapshot {
     /// Returns the IDs, such as `harbour@12`, of the backups that need any of these bundles.
-    pub fn points_with(&self, bundles: &BTreeSet<BundleId>) -> Vec<String> {
+    pub fn backups_with(&self, bundles: &BTreeSet<BundleId>) -> Vec<String> {
         if bundles.is_empty() {
             return Vec::new();
         }
         let (state, mut names) = (&self.state, Vec::new());
         for cluster in state.clusters() {
-            let points = state.points(&cluster.id);
-            let needs = |point: &&_| state.bundles_of(point).any(|(id, _)| bundles.contains(id));
-            let points = points.filter(needs);
-            names.extend(points.map(|point| format!("{}@{}", cluster.name, point.sequence)));
+            let backups = state.backups(&cluster.id);
+            let needs = |backup: &&_| state.bundles_of(backup).any(|(id, _)| bundles.contains(id));
+            let backups = backups.filter(needs);
+            names.extend(backups.map(|backup| format!("{}@{}", cluster.name, backup.sequence)));
         }
         names
+    }
+
+    /// The released name of [`Self::backups_with`].
+    #[doc(hidden)]
+    pub fn points_with(&self, bundles: &BTreeSet<BundleId>) -> Vec<String> {
+        self.backups_with(bundles)
     }
 }
 
@@ -66,7 +72,7 @@ pub struct SnapshotDamage {
     pub lost: BTreeSet<BundleId>,
     /// Whether the file's checksums confirm that the state is what the leader sent. A truncated
     /// file may have no checksum for it.
-    pub state_is_proved: bool,
+    pub is_state_verified: bool,
 }
 
 impl From<SnapshotInspection> for RestorableSnapshot {
@@ -106,7 +112,7 @@ pub fn salvage(file: impl Read + Seek) -> Result<RestorableSnapshot, SnapshotFil
         && let Ok(found) = inspect(BufReader::new(&mut file))
     {
         let whole = found.state.bundles().map(|(id, _)| *id).collect();
-        let damage = SnapshotDamage { whole, lost: BTreeSet::new(), state_is_proved: true };
+        let damage = SnapshotDamage { whole, lost: BTreeSet::new(), is_state_verified: true };
         return Ok(RestorableSnapshot { damage: Some(damage), ..RestorableSnapshot::from(found) });
     }
     let mut found = SalvagedEntries::default();
@@ -124,9 +130,9 @@ pub fn salvage(file: impl Read + Seek) -> Result<RestorableSnapshot, SnapshotFil
         is_rebuilt || sums.as_ref().is_some_and(|sums| sums.contains(line.text()))
     };
     let is_cut = sums.is_none() && seal.is_none();
-    let state_is_proved =
+    let is_state_verified =
         is_listed(STATE, &state_sha256) || (is_cut && first_frame_is_intact(&mut file));
-    if !state_is_proved && !is_cut {
+    if !is_state_verified && !is_cut {
         return Err(damaged(STATE, "does not match its checksum"));
     }
     let fleet = state.fleet().ok_or_else(|| damaged(STATE, "contains no fleet"))?;
@@ -146,7 +152,7 @@ pub fn salvage(file: impl Read + Seek) -> Result<RestorableSnapshot, SnapshotFil
         state,
         state_bytes,
         state_sha256,
-        damage: Some(SnapshotDamage { whole, lost, state_is_proved }),
+        damage: Some(SnapshotDamage { whole, lost, is_state_verified }),
     })
 }
 
@@ -289,7 +295,7 @@ mod tests {
 
     fn count_intact_bundles(file: &[u8]) -> usize {
         let found = salvage(Cursor::new(file)).unwrap();
-        assert!(found.damage.unwrap().state_is_proved);
+        assert!(found.damage.unwrap().is_state_verified);
         assert_eq!(found.state, state());
         usize::try_from(found.bundles).unwrap()
     }
@@ -339,7 +345,7 @@ mod tests {
             bad[at] ^= 0x10;
             let Ok(found) = salvage(Cursor::new(&bad)) else { continue };
             let damage = found.damage.as_ref().unwrap();
-            if !damage.state_is_proved {
+            if !damage.is_state_verified {
                 continue;
             }
             assert_eq!(
@@ -347,7 +353,7 @@ mod tests {
                 (&expected.state, expected.summary.meta.fleet)
             );
             assert!(damage.lost.len() + damage.whole.len() <= 1, "byte {at}");
-            assert_eq!(found.points_with(&damage.lost).is_empty(), damage.lost.is_empty());
+            assert_eq!(found.backups_with(&damage.lost).is_empty(), damage.lost.is_empty());
             whole += damage.whole.len();
             used += 1;
         }

@@ -78,7 +78,7 @@ impl SnapshotRowCounts {
     pub(super) fn of(state: &State) -> Self {
         Self {
             clusters: state.clusters().count() as u64,
-            points: state.clusters().map(|c| state.points(&c.id).count() as u64).sum(),
+            points: state.clusters().map(|c| state.backups(&c.id).count() as u64).sum(),
             bundles: state.bundles().count() as u64,
             uploads: state.uploads().count() as u64,
             reads: state.reads().count() as u64,

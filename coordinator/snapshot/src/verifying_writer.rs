@@ -235,17 +235,17 @@ mod tests {
     #[test]
     fn what_was_written_verifies_and_altered_files_fail() {
         let made = SnapshotFileFixture::good();
-        let (file, proof) = write(&made).unwrap();
+        let (file, verification) = write(&made).unwrap();
         assert_eq!(file, made.file());
-        assert_eq!(proof.bytes, file.len() as u64);
-        assert_eq!(proof.summary.seal, made.seal);
-        proof.read_back(&file[..]).unwrap();
+        assert_eq!(verification.bytes, file.len() as u64);
+        assert_eq!(verification.summary.seal, made.seal);
+        verification.read_back(&file[..]).unwrap();
         let mut longer = file.clone();
         longer.push(0);
         let mut flipped = file.clone();
         flipped[file.len() / 2] ^= 1;
         for other in [&file[..file.len() - 1], &longer, &flipped, b""] {
-            let error = proof.read_back(other).unwrap_err();
+            let error = verification.read_back(other).unwrap_err();
             assert!(matches!(error, SnapshotFileError::Damaged { .. }), "{error}");
         }
     }

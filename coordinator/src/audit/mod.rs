@@ -16,7 +16,7 @@ use proto_types::Code;
 
 /// Encodes entries for programs that verify an audit export.
 pub use coordinator_core::codec::encode_audit_entry;
-pub use coordinator_core::{Actor, AuditEntry, AuditHead, AuditSender, AuditSubject, OperatorRole};
+pub use coordinator_core::{Actor, AuditEntry, AuditHead, AuditSender, AuditSubject, UserRole};
 
 pub(crate) use bucket_copy::AuditBucketCopy;
 pub(crate) use recent_reads::RecentReads;
@@ -139,13 +139,13 @@ pub(crate) fn audit_event_name(method: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use coordinator_core::{Actor, OperatorRole};
+    use coordinator_core::{Actor, UserRole};
     use proto_types::NodeId;
 
     use super::*;
 
     fn ann() -> AuditSender {
-        let actor = Actor::Operator { name: "ann".to_owned(), role: OperatorRole::Admin };
+        let actor = Actor::User { name: "ann".to_owned(), role: UserRole::Admin };
         AuditSender { actor, certificate: None, via: NodeId::new(1) }
     }
 

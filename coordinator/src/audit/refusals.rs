@@ -45,9 +45,9 @@ impl RefusalBuffer {
     }
 
     /// Counts one refusal.
-    pub(crate) fn note(&self, sender: AuditSender, act: String, code: Code) {
+    pub(crate) fn note(&self, sender: AuditSender, action: String, code: Code) {
         let mut kinds = self.lock();
-        let kind = (sender.actor.clone(), act, code);
+        let kind = (sender.actor.clone(), action, code);
         if let Some(known) = kinds.get_mut(&kind) {
             known.count = known.count.saturating_add(1);
             known.sender = sender;
@@ -91,9 +91,10 @@ pub(crate) async fn record_refusals(env: &Env, raft: &RaftNode, refusals: &Refus
         if raft.local().state.level() < Level::new(2) {
             continue;
         }
-        for ((actor, act, code), sender, count) in refusals.take_due(env.clock.elapsed_millis()) {
+        for ((actor, action, code), sender, count) in refusals.take_due(env.clock.elapsed_millis())
+        {
             let command = RecordEvent {
-                act: act.clone(),
+                action: action.clone(),
                 subject: AuditSubject::default(),
                 refusal: code.as_str().to_owned(),
                 count,
@@ -107,7 +108,7 @@ pub(crate) async fn record_refusals(env: &Env, raft: &RaftNode, refusals: &Refus
             if let Err(error) = raft.propose(request).await {
                 tracing::debug!(%error, "cannot record a denied request in the audit log; will retry");
                 let now_ms = env.clock.elapsed_millis();
-                refusals.put_back((actor, act, code), sender, count, now_ms);
+                refusals.put_back((actor, action, code), sender, count, now_ms);
                 tokio::time::sleep(FLUSH_INTERVAL).await;
             }
         }

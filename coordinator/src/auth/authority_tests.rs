@@ -1,8 +1,8 @@
 //! Tests for the coordinator's certificate authority.
 
 use coordinator_core::{
-    InitFleet, LogContext, OperatorRole, PrincipalId, RaiseLevel, RecoveryPublicKey, Request,
-    RevokeParty, Voters, apply,
+    InitFleet, LogContext, PrincipalId, RaiseLevel, RecoveryPublicKey, Request, RevokeParty,
+    UserRole, Voters, apply,
 };
 use proto::authority::{CertificateTerms, PrivateKey};
 use proto::identity::{Identity, Principal, Role};
@@ -72,7 +72,7 @@ fn authority_is_recorded_once_and_warns_before_expiry() {
     assert_eq!(recorded.sealed_root_key, b"sealed");
 
     // The first admin is enrolled like any other user, with the existing certificate.
-    let party = Principal::Operator { name: "boss".to_owned(), role: Role::Admin };
+    let party = Principal::User { name: "boss".to_owned(), role: Role::Admin };
     let term = CertificateTerms::first_admin(&party);
     let identity = Identity { fleet: FLEET, party };
     let key = PrivateKey::generate().unwrap();
@@ -86,9 +86,9 @@ fn authority_is_recorded_once_and_warns_before_expiry() {
     authority.was_refused.store(false, Ordering::Relaxed);
     assert_eq!(round(&authority, &mut state, NOW), None);
     assert!(!authority.is_initializing(&state));
-    let boss = PrincipalId::Operator("boss".to_owned());
+    let boss = PrincipalId::User("boss".to_owned());
     let row = state.principal(&boss).unwrap();
-    assert_eq!((row.role, row.issued), (Some(OperatorRole::Admin), term.generation));
+    assert_eq!((row.role, row.issued), (Some(UserRole::Admin), term.generation));
     assert!(!row.is_revoked() && !state.is_certificate_revoked(&boss, term.generation));
     run(&mut state, Command::RevokeParty(RevokeParty { party: boss.clone() }));
     assert!(state.is_certificate_revoked(&boss, term.generation));

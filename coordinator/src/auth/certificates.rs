@@ -110,7 +110,7 @@ pub(crate) fn expiry_finding_commands(state: &State, now: LogTime) -> Vec<Comman
         PrincipalId::Coordinator(_) => false,
         PrincipalId::Agent(_) => true,
         // SSO certificates are meant to expire.
-        PrincipalId::Operator(name) => !proto_types::is_sso_user_name(name),
+        PrincipalId::User(name) => !proto_types::is_sso_user_name(name),
     });
     let pending = principals.filter_map(|(party, row)| {
         let PrincipalRow { since, ends, .. } = *row;
@@ -130,7 +130,7 @@ fn finding(
     let finding = match party {
         PrincipalId::Coordinator(node) => FindingHandle::of_node(&CERTIFICATE_EXPIRES, *node),
         PrincipalId::Agent(cluster) => FindingHandle::of_cluster(&CERTIFICATE_EXPIRES, *cluster),
-        PrincipalId::Operator(name) => {
+        PrincipalId::User(name) => {
             FindingHandle::new(&CERTIFICATE_EXPIRES, FindingScope::Fleet, name)
         }
     };
@@ -142,7 +142,7 @@ fn finding(
     }
     let is_over = now >= ends;
     let severity = match party {
-        PrincipalId::Operator(_) => Severity::Info,
+        PrincipalId::User(_) => Severity::Info,
         PrincipalId::Agent(_) | PrincipalId::Coordinator(_) if is_over => Severity::Critical,
         PrincipalId::Agent(_) | PrincipalId::Coordinator(_) => Severity::Warning,
     };
@@ -152,7 +152,7 @@ fn finding(
     let who = match party {
         PrincipalId::Coordinator(_) => "this coordinator's certificate",
         PrincipalId::Agent(_) => "the certificate of this cluster's agent",
-        PrincipalId::Operator(_) => "this user's certificate",
+        PrincipalId::User(_) => "this user's certificate",
     };
     let message = if is_over {
         format!("{who} has expired and is no longer accepted")
@@ -169,7 +169,7 @@ fn finding(
             "start the agent and check its log. If the certificate has expired, run `strongroom \
              cluster enroll NAME --again`"
         }
-        PrincipalId::Operator(_) => {
+        PrincipalId::User(_) => {
             "run any command as that user to renew the certificate. If it has expired, run \
              `strongroom user add NAME --again`; if the user is no longer needed, run \
              `strongroom user revoke NAME`"
@@ -187,7 +187,7 @@ mod tests {
     fn certificate_overdue_raises_finding_until_renewed() {
         let (mut state, begins) = initialized_state();
         let record = |generation, ends| {
-            let party = PrincipalId::Operator("ann".to_owned());
+            let party = PrincipalId::User("ann".to_owned());
             Command::RecordCertificate(RecordCertificate { party, generation, ends })
         };
         let at = |hours: u64| begins.plus_millis(hours * 3_600_000);

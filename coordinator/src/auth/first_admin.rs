@@ -7,7 +7,7 @@
 use std::path::Path;
 
 use coordinator_core::{
-    Command, CreateEnrolToken, EnrollGrant, OperatorRole, PrincipalId, RedeemEnrolToken, State,
+    Command, CreateEnrollToken, EnrollGrant, PrincipalId, RedeemEnrollToken, State, UserRole,
 };
 use proto::ApiError;
 use proto::authority::{CertificateMetadata, certificates_of};
@@ -32,7 +32,7 @@ impl FirstAdmin {
     /// Parses the admin's PEM certificate.
     pub(crate) fn from_pem(pem: &[u8]) -> Result<Self, ApiError> {
         let chain = certificates_of(pem)?;
-        let Principal::Operator { name, .. } = Identity::from_certificate(&chain[0])?.party else {
+        let Principal::User { name, .. } = Identity::from_certificate(&chain[0])?.party else {
             return Err(ApiError::new(Code::InvalidConfig, "not a user certificate"));
         };
         let ends = CertificateMetadata::of(&chain[0])?.ends;
@@ -57,18 +57,18 @@ impl FirstAdmin {
     /// Returns the commands that enroll the admin, or none if the name is already known. The fleet
     /// must have its CA.
     pub(crate) fn enrollment_commands(&self, state: &State) -> Vec<Command> {
-        if state.principal(&PrincipalId::Operator(self.name.clone())).is_some() {
+        if state.principal(&PrincipalId::User(self.name.clone())).is_some() {
             return Vec::new();
         }
-        let (name, role) = (self.name.clone(), OperatorRole::Admin);
+        let (name, role) = (self.name.clone(), UserRole::Admin);
         vec![
-            Command::CreateEnrolToken(Box::new(CreateEnrolToken {
+            Command::CreateEnrollToken(Box::new(CreateEnrollToken {
                 token: self.certificate,
-                grant: EnrollGrant::Operator { name, role, again: false },
+                grant: EnrollGrant::User { name, role, again: false },
                 count: 1,
                 ttl_ms: TTL_MS,
             })),
-            Command::RedeemEnrolToken(Box::new(RedeemEnrolToken {
+            Command::RedeemEnrollToken(Box::new(RedeemEnrollToken {
                 token: self.certificate,
                 key: self.certificate,
                 name: String::new(),

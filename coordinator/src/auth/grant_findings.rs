@@ -5,8 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use coordinator_core::finding_kinds::{GRANT_MISMATCH, GRANT_UNSIGNED};
 use coordinator_core::{
-    Cluster, Command, FindingHandle, FindingScope, OFFBOARDING_LEVEL, OperatorRole, PrincipalId,
-    State,
+    Cluster, Command, FindingHandle, FindingScope, OFFBOARDING_LEVEL, PrincipalId, State, UserRole,
 };
 use proto::label_selector::LabelSelector;
 use proto_types::LogTime;
@@ -24,7 +23,7 @@ const PAIRS_PER_MS: usize = 50;
 
 /// Returns whether an SSO user has not signed in for a long time.
 pub(crate) fn is_inactive(state: &State, user: &str, now: LogTime) -> bool {
-    let row = state.principal(&PrincipalId::Operator(user.to_owned()));
+    let row = state.principal(&PrincipalId::User(user.to_owned()));
     state.sso_user(user).is_some() && row.is_some_and(|it| now.millis_since(it.since) > INACTIVE_MS)
 }
 
@@ -44,7 +43,7 @@ fn check_grant<'s>(
     now: LogTime,
 ) -> Result<Vec<&'s Cluster>, String> {
     let problem = |what: &str| Err(format!("{user} {what}"));
-    let row = state.principal(&PrincipalId::Operator(user.to_owned()));
+    let row = state.principal(&PrincipalId::User(user.to_owned()));
     if row.is_some_and(|row| row.is_revoked()) {
         return problem("was revoked, but still has a grant");
     }
@@ -105,9 +104,9 @@ impl GrantWatch {
             }
         }
         for user in log.signers.keys() {
-            let row = state.principal(&PrincipalId::Operator(user.clone()));
+            let row = state.principal(&PrincipalId::User(user.clone()));
             let is_admin = row.is_none_or(|it| {
-                !it.is_revoked() && it.role.is_none_or(|role| role == OperatorRole::Admin)
+                !it.is_revoked() && it.role.is_none_or(|role| role == UserRole::Admin)
             });
             if !is_admin || state.cluster_limit(user).is_some() {
                 problems.insert(
@@ -161,7 +160,7 @@ mod tests {
         let (subject, identity) = ([1; 32], "ann@example.com".to_owned());
         let name = state.sso_name(&subject, &identity);
         let login = SsoLoginRecord { token: [2; 32], key: [3; 32], issued: now, ends: now };
-        let login = SsoLogin { subject, identity, role: OperatorRole::Viewer, limit: None, login };
+        let login = SsoLogin { subject, identity, role: UserRole::Viewer, limit: None, login };
         run_at(&mut state, now, Command::SsoLogin(Box::new(login)));
         let after = |days: u64| now.plus_millis(days * 24 * 3_600_000);
         assert!(!is_inactive(&state, &name, after(89)) && is_inactive(&state, &name, after(91)));

@@ -15,7 +15,7 @@ pub(crate) mod sso_allowlist;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
-use coordinator_core::{Actor, AuditSender, OperatorRole, PrincipalId, Refusal, State};
+use coordinator_core::{Actor, AuditSender, PrincipalId, Refusal, State, UserRole};
 use proto::ApiError;
 use proto::authority::CertificateMetadata;
 use proto::identity::{Identity, Principal, Role};
@@ -66,7 +66,7 @@ fn party_id(party: &Principal) -> PrincipalId {
     match party {
         Principal::Coordinator(node) => PrincipalId::Coordinator(*node),
         Principal::Agent(cluster) => PrincipalId::Agent(*cluster),
-        Principal::Operator { name, .. } => PrincipalId::Operator(name.clone()),
+        Principal::User { name, .. } => PrincipalId::User(name.clone()),
     }
 }
 
@@ -225,12 +225,12 @@ impl Caller {
         let actor = match &self.party {
             Principal::Coordinator(node) => Actor::Coordinator(*node),
             Principal::Agent(cluster) => Actor::Agent(*cluster),
-            Principal::Operator { name, role } => Actor::Operator {
+            Principal::User { name, role } => Actor::User {
                 name: name.clone(),
                 role: match role {
-                    Role::Viewer => OperatorRole::Viewer,
-                    Role::Operator => OperatorRole::Operator,
-                    Role::Admin => OperatorRole::Admin,
+                    Role::Viewer => UserRole::Viewer,
+                    Role::Operator => UserRole::Operator,
+                    Role::Admin => UserRole::Admin,
                 },
             },
         };
@@ -248,7 +248,7 @@ impl Caller {
     pub(crate) fn coordinator(&self) -> Result<NodeId, ApiError> {
         match &self.party {
             Principal::Coordinator(node) => Ok(*node),
-            Principal::Agent(_) | Principal::Operator { .. } => {
+            Principal::Agent(_) | Principal::User { .. } => {
                 Err(self.refuse("call this method", "a coordinator's certificate"))
             }
         }
@@ -258,7 +258,7 @@ impl Caller {
     pub(crate) fn agent(&self) -> Result<ClusterId, ApiError> {
         match &self.party {
             Principal::Agent(cluster) => Ok(*cluster),
-            Principal::Coordinator(_) | Principal::Operator { .. } => {
+            Principal::Coordinator(_) | Principal::User { .. } => {
                 Err(self.refuse("back up", "an agent's certificate"))
             }
         }
@@ -266,7 +266,7 @@ impl Caller {
 
     /// Requires a user with at least the role `least`. For the admin role, it refuses SSO users:
     /// [`Self::admin`] has the exceptions.
-    pub(crate) fn operator(&self, what: &str, least: Role) -> Result<(), ApiError> {
+    pub(crate) fn require_user(&self, what: &str, least: Role) -> Result<(), ApiError> {
         self.require_role(what, least)?;
         if least == Role::Admin && self.party.is_sso() {
             return Err(self.refuse(what, "an admin who enrolled with a token, not through SSO"));
@@ -276,8 +276,8 @@ impl Caller {
 
     fn require_role(&self, what: &str, least: Role) -> Result<(), ApiError> {
         match &self.party {
-            Principal::Operator { role, .. } if *role >= least => Ok(()),
-            Principal::Operator { .. } | Principal::Agent(_) | Principal::Coordinator(_) => {
+            Principal::User { role, .. } if *role >= least => Ok(()),
+            Principal::User { .. } | Principal::Agent(_) | Principal::Coordinator(_) => {
                 Err(self.refuse(what, &format!("the role {}", least.as_str())))
             }
         }
@@ -287,7 +287,7 @@ impl Caller {
     /// an agent only its own.
     pub(crate) fn reader_of(&self, cluster: ClusterId) -> Result<(), ApiError> {
         match &self.party {
-            Principal::Operator { .. } => Ok(()),
+            Principal::User { .. } => Ok(()),
             Principal::Agent(own) if *own == cluster => Ok(()),
             Principal::Agent(_) | Principal::Coordinator(_) => Err(self.refuse(
                 "read this cluster's data",
@@ -300,7 +300,7 @@ impl Caller {
     pub(crate) const fn restricted_to(&self) -> Option<ClusterId> {
         match &self.party {
             Principal::Agent(cluster) => Some(*cluster),
-            Principal::Coordinator(_) | Principal::Operator { .. } => None,
+            Principal::Coordinator(_) | Principal::User { .. } => None,
         }
     }
 }
@@ -335,8 +335,8 @@ mod tests {
         let other = ClusterId::from_bytes([8; 16]);
         let node = caller(Principal::Coordinator(NodeId::new(1)));
         let agent = caller(Principal::Agent(own));
-        let viewer = caller(Principal::Operator { name: "v".into(), role: Role::Viewer });
-        let admin = caller(Principal::Operator { name: "a".into(), role: Role::Admin });
+        let viewer = caller(Principal::User { name: "v".into(), role: Role::Viewer });
+        let admin = caller(Principal::User { name: "a".into(), role: Role::Admin });
 
         assert!(node.coordinator().is_ok());
         assert!(agent.coordinator().is_err());
@@ -344,9 +344,9 @@ mod tests {
         assert_eq!(agent.agent().unwrap(), own);
         assert!(admin.agent().is_err());
         assert!(node.agent().is_err());
-        assert!(admin.operator("register", Role::Admin).is_ok());
-        assert!(viewer.operator("register", Role::Admin).is_err());
-        assert!(agent.operator("look", Role::Viewer).is_err());
+        assert!(admin.require_user("register", Role::Admin).is_ok());
+        assert!(viewer.require_user("register", Role::Admin).is_err());
+        assert!(agent.require_user("look", Role::Viewer).is_err());
         assert!(agent.reader_of(own).is_ok());
         assert_eq!(agent.reader_of(other).unwrap_err().code(), Code::PermissionDenied);
         assert!(viewer.reader_of(other).is_ok());
@@ -357,8 +357,8 @@ mod tests {
     #[test]
     fn audit_names_the_party_and_its_certificate() {
         let via = NodeId::new(4);
-        let admin = caller(Principal::Operator { name: "a".into(), role: Role::Admin });
-        let actor = Actor::Operator { name: "a".into(), role: OperatorRole::Admin };
+        let admin = caller(Principal::User { name: "a".into(), role: Role::Admin });
+        let actor = Actor::User { name: "a".into(), role: UserRole::Admin };
         assert_eq!(admin.sender(via), AuditSender { actor, certificate: Some([3; 32]), via });
         let cluster = ClusterId::from_bytes([7; 16]);
         assert_eq!(caller(Principal::Agent(cluster)).sender(via).actor, Actor::Agent(cluster));

@@ -144,7 +144,7 @@ where
             request.extensions_mut().insert(shown.clone());
         }
         let user = shown.as_ref().and_then(|shown| match shown.party().0 {
-            PrincipalId::Operator(name) => Some((name, self.raft.clone())),
+            PrincipalId::User(name) => Some((name, self.raft.clone())),
             PrincipalId::Agent(_) | PrincipalId::Coordinator(_) => None,
         });
         let is_watch = request.uri().path() == "/strongroom.v1.Updates/Watch";

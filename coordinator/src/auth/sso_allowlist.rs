@@ -51,7 +51,7 @@ impl Caller {
     pub(crate) fn admin(&self, what: &str, action: AdminAction<'_>) -> Result<(), ApiError> {
         match action.is_open_to_sso() {
             true => self.require_role(what, Role::Admin),
-            false => self.operator(what, Role::Admin),
+            false => self.require_user(what, Role::Admin),
         }
     }
 

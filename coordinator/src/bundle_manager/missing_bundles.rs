@@ -12,7 +12,7 @@ use coordinator_core::{BundleRow, Cluster, Command, Finding, FindingHandle, Find
 use proto_types::{BundleId, ClusterId, Severity, count};
 
 /// Maximum number of backups that the finding lists.
-const LISTED_POINTS_MAX: usize = 10;
+const LISTED_BACKUPS_MAX: usize = 10;
 
 /// The leader's state between checks for missing bundles.
 #[derive(Debug, Default)]
@@ -39,13 +39,15 @@ impl MissingBundleMonitor {
         if before != absent.len() {
             return None;
         }
-        let points: Vec<String> =
-            state.clusters().flat_map(|cluster| affected_points(state, cluster, &absent)).collect();
+        let backups: Vec<String> = state
+            .clusters()
+            .flat_map(|cluster| affected_backups(state, cluster, &absent))
+            .collect();
         let message = format!(
             "no coordinator has a copy of {}, so {} cannot be restored: {}",
             count(absent.len() as u64, "bundle"),
-            count(points.len() as u64, "backup"),
-            format_point_list(&points)
+            count(backups.len() as u64, "backup"),
+            format_backup_list(&backups)
         );
         if open.is_some_and(|row| row.message == message) {
             self.reported = absent;
@@ -78,12 +80,12 @@ pub(crate) fn unreadable_findings(state: &State) -> Vec<Command> {
         let Some(bundles) = unreadable.get(&cluster.id) else {
             return open.map(|_| finding.clear());
         };
-        let points = affected_points(state, cluster, bundles);
+        let backups = affected_backups(state, cluster, bundles);
         let message = format!(
             "cannot read {} in the bucket (archived, or failing on every read), needed by {}: {}",
             count(bundles.len() as u64, "object"),
-            count(points.len() as u64, "backup"),
-            format_point_list(&points)
+            count(backups.len() as u64, "backup"),
+            format_backup_list(&backups)
         );
         let is_due = match open {
             Some(open) => *open != message,
@@ -98,18 +100,18 @@ pub(crate) fn unreadable_findings(state: &State) -> Vec<Command> {
 }
 
 /// Returns the IDs of a cluster's backups that need any of these bundles, newest first.
-fn affected_points(state: &State, cluster: &Cluster, bundles: &BTreeSet<BundleId>) -> Vec<String> {
-    let points = state.points(&cluster.id).rev();
-    let affected = points.filter(|point| point.needs.iter().any(|id| bundles.contains(id)));
-    affected.map(|point| format!("{}@{}", cluster.name, point.sequence)).collect()
+fn affected_backups(state: &State, cluster: &Cluster, bundles: &BTreeSet<BundleId>) -> Vec<String> {
+    let backups = state.backups(&cluster.id).rev();
+    let affected = backups.filter(|backup| backup.needs.iter().any(|id| bundles.contains(id)));
+    affected.map(|backup| format!("{}@{}", cluster.name, backup.sequence)).collect()
 }
 
 /// Formats the first few backup IDs, followed by the number of remaining ones.
-fn format_point_list(points: &[String]) -> String {
-    let shown = points.len().min(LISTED_POINTS_MAX);
-    let mut text = points[..shown].join(", ");
-    if points.len() > shown {
-        text.push_str(&format!(" and {} more", points.len() - shown));
+fn format_backup_list(backups: &[String]) -> String {
+    let shown = backups.len().min(LISTED_BACKUPS_MAX);
+    let mut text = backups[..shown].join(", ");
+    if backups.len() > shown {
+        text.push_str(&format!(" and {} more", backups.len() - shown));
     }
     text
 }

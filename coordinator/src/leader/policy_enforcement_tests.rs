@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use coordinator_core::{
-    Actor, AuditSender, Command, CreateTask, LogContext, OperatorRole, Request, RetentionPolicies,
-    SetPolicies, State, TaskKind, Voters, apply, codec,
+    Actor, AuditSender, Command, CreateTask, LogContext, Request, RetentionPolicies, SetPolicies,
+    State, TaskKind, UserRole, Voters, apply, codec,
 };
 use proto_types::{LogIndex, LogTime, NodeId};
 
@@ -97,7 +97,7 @@ fn removing_the_policy_clears_only_its_findings() {
     let mut fleet = EnforcedFleet::new();
     assert_eq!(fleet.enforce(3 * HOUR_MS), ["expire_task", "rpo-missed"]);
     let none = RetentionPolicies { list: Vec::new(), ..fleet.state.policies().unwrap().clone() };
-    let actor = Actor::Operator { name: "ann".to_owned(), role: OperatorRole::Admin };
+    let actor = Actor::User { name: "ann".to_owned(), role: UserRole::Admin };
     let sender = Some(AuditSender { actor, certificate: None, via: NodeId::new(1) });
     let command = Command::SetPolicies(SetPolicies { policies: Arc::new(none) });
     fleet.apply(fleet.state.log_time(), sender, command);

@@ -79,7 +79,7 @@ fn next_task(
     {
         return Some(RetentionTask::Prune);
     }
-    let newest = state.newest_point(&cluster.id)?.sequence;
+    let newest = state.newest_backup(&cluster.id)?.sequence;
     let interval_ms = match progress.checked {
         Some(checked) if checked == newest => RECHECK_MS,
         Some(_) => now.newer_ms,
@@ -189,7 +189,7 @@ impl ClusterWork<'_> {
 
     async fn check_newest(&mut self) -> Result<(), ApiError> {
         let state = self.shared.raft.local().state;
-        let Some(newest) = state.newest_point(&self.cluster) else { return Ok(()) };
+        let Some(newest) = state.newest_backup(&self.cluster) else { return Ok(()) };
         let run = SequenceRange { first: newest.sequence, last: newest.sequence };
         self.read_back(&state, &[run], &mut BTreeSet::new()).await.map(drop)
     }
@@ -214,9 +214,9 @@ impl ClusterWork<'_> {
             if !self.read_back(&state, &removal.verified, &mut intact).await? {
                 break;
             }
-            match raft.propose_here(core_request(None, Command::RemovePoints(removal))).await? {
-                (Outcome::PointsRemoved { removed }, index) if removed > 0 => {
-                    telemetry::points_removed(cluster, removed);
+            match raft.propose_here(core_request(None, Command::RemoveBackups(removal))).await? {
+                (Outcome::BackupsRemoved { removed }, index) if removed > 0 => {
+                    telemetry::backups_removed(cluster, removed);
                     raft.applied(index).await?;
                 }
                 _ => break,
@@ -263,7 +263,7 @@ impl ClusterWork<'_> {
                 row.facts.bytes * 1_000_000 / self.shared.config.scrub.bytes_per_second.max(1);
             tokio::time::sleep(Duration::from_micros(pause_us)).await;
         }
-        self.progress.checked = state.newest_point(&cluster).map(|point| point.sequence);
+        self.progress.checked = state.newest_backup(&cluster).map(|backup| backup.sequence);
         self.progress.failures = 0;
         Ok(true)
     }

@@ -47,7 +47,7 @@ fn hosts_coordinators(config: &Config, cluster: &Cluster) -> bool {
 
 /// Returns whether a cluster has backups, and none has left the coordinators' cluster.
 fn lacks_outside_copy(config: &Config, state: &State, cluster: &Cluster) -> bool {
-    let Some(oldest) = state.points(&cluster.id).next() else { return false };
+    let Some(oldest) = state.backups(&cluster.id).next() else { return false };
     let location = state.location();
     let is_in_bucket = location.to == BundleLocation::Bucket
         && config.bucket.as_ref().is_some_and(|bucket| !is_service(bucket))

@@ -1,13 +1,13 @@
 //! Selects the backups to export and finds their missing bundles. Bundle checks are passed in as a
 //! callback, so the selection can be tested without a disk.
 
-use coordinator_core::{Cluster, PointRow, State};
+use coordinator_core::{BackupRow, Cluster, State};
 use proto::ApiError;
 use proto_types::{BundleId, Code, LogTime, Sequence};
 
 /// Specifies which backups of a cluster to select.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum OfflinePointSelector {
+pub enum OfflineBackupSelector {
     /// The newest backup with intact bundles, optionally committed at or before this time. A
     /// complete backup is preferred.
     Newest(Option<LogTime>),
@@ -30,38 +30,38 @@ pub struct UnavailableBundle {
     pub what: &'static str,
 }
 
-type PointWithUnavailableBundles<'a> = (&'a PointRow, Vec<UnavailableBundle>);
+type BackupWithUnavailableBundles<'a> = (&'a BackupRow, Vec<UnavailableBundle>);
 
 /// Returns the backups with intact bundles and those skipped for missing or damaged bundles, each
 /// newest first. `problem` checks one bundle, given its committed size.
 pub(super) fn choose<'a>(
     state: &'a State,
     cluster: &Cluster,
-    which: OfflinePointSelector,
+    which: OfflineBackupSelector,
     problem: impl Fn(&BundleId, u64) -> Result<Option<&'static str>, ApiError>,
-) -> Result<(Vec<&'a PointRow>, Vec<PointWithUnavailableBundles<'a>>), ApiError> {
+) -> Result<(Vec<&'a BackupRow>, Vec<BackupWithUnavailableBundles<'a>>), ApiError> {
     let not_found = |what: String| {
         ApiError::new(
             Code::PointNotFound,
             format!("cluster {} has no {what} in this data directory", cluster.name),
         )
     };
-    let all = || state.points(&cluster.id).rev();
-    let (candidates, one_is_enough): (Vec<&PointRow>, bool) = match which {
-        OfflinePointSelector::All => (all().collect(), false),
-        OfflinePointSelector::Sequence(sequence) => {
-            let point = state.point(&cluster.id, sequence);
-            let point = point.ok_or_else(|| not_found(format!("backup {sequence}")))?;
-            (vec![point], true)
+    let all = || state.backups(&cluster.id).rev();
+    let (candidates, one_is_enough): (Vec<&BackupRow>, bool) = match which {
+        OfflineBackupSelector::All => (all().collect(), false),
+        OfflineBackupSelector::Sequence(sequence) => {
+            let backup = state.backup(&cluster.id, sequence);
+            let backup = backup.ok_or_else(|| not_found(format!("backup {sequence}")))?;
+            (vec![backup], true)
         }
-        OfflinePointSelector::Newest(at) => {
+        OfflineBackupSelector::Newest(at) => {
             let in_time = || all().filter(|row| at.is_none_or(|at| row.committed <= at));
-            let proved = in_time().filter(|row| row.is_proved());
-            (proved.chain(in_time().filter(|row| !row.is_proved())).collect(), true)
+            let complete = in_time().filter(|row| row.is_complete());
+            (complete.chain(in_time().filter(|row| !row.is_complete())).collect(), true)
         }
     };
     if candidates.is_empty() {
-        let when = if matches!(which, OfflinePointSelector::Newest(Some(_))) {
+        let when = if matches!(which, OfflineBackupSelector::Newest(Some(_))) {
             " at or before that time"
         } else {
             ""
@@ -85,7 +85,7 @@ pub(super) fn choose<'a>(
 
 fn lacks(
     state: &State,
-    row: &PointRow,
+    row: &BackupRow,
     problem: impl Fn(&BundleId, u64) -> Result<Option<&'static str>, ApiError>,
 ) -> Result<Vec<UnavailableBundle>, ApiError> {
     let mut lacks = Vec::new();

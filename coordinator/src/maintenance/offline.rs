@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use coordinator_core::{Cluster, PointRow, State};
+use coordinator_core::{BackupRow, Cluster, State};
 use proto::{ApiError, v1};
 use proto_types::{BundleId, Code, FleetId, LogIndex, LogTime, NodeId, lock};
 use storage::bundles::{BundleError, BundleStore, FileBundleStore};
@@ -18,7 +18,11 @@ use crate::errors::error_chain;
 use crate::raft::{ReplayedState, replay};
 use crate::service::request::convert;
 
-pub use super::export_selection::{OfflinePointSelector, UnavailableBundle};
+pub use super::export_selection::{OfflineBackupSelector, UnavailableBundle};
+
+// The released name.
+#[doc(hidden)]
+pub use self::OfflineBackup as OfflinePoint;
 
 /// An open data directory of a stopped coordinator. It holds the directory's lock, so that no
 /// coordinator can start on it.
@@ -55,7 +59,7 @@ pub struct OfflineDataDirSummary {
 
 /// A backup in the offline state.
 #[derive(Debug, Clone)]
-pub struct OfflinePoint {
+pub struct OfflineBackup {
     /// The backup's metadata, including its bundles.
     pub point: v1::Point,
     /// Whether the backup is known to be committed, and not only written to this node's log.
@@ -69,11 +73,11 @@ pub struct OfflinePoint {
 
 /// The backups that match a selection.
 #[derive(Debug, Clone, Default)]
-pub struct OfflinePointSelection {
+pub struct OfflineBackupSelection {
     /// Backups whose bundles are all intact, newest first.
-    pub complete: Vec<OfflinePoint>,
+    pub complete: Vec<OfflineBackup>,
     /// Backups with missing or damaged bundles that were requested or would have been preferred.
-    pub incomplete: Vec<OfflinePoint>,
+    pub incomplete: Vec<OfflineBackup>,
 }
 
 fn error_of(code: Code, error: &dyn std::error::Error) -> ApiError {
@@ -180,8 +184,8 @@ impl OfflineDataDir {
     pub fn choose(
         &self,
         cluster: &str,
-        which: OfflinePointSelector,
-    ) -> Result<OfflinePointSelection, ApiError> {
+        which: OfflineBackupSelector,
+    ) -> Result<OfflineBackupSelection, ApiError> {
         let Some(row) = self.state.cluster_named(cluster) else {
             return Err(ApiError::new(
                 Code::ClusterNotFound,
@@ -195,23 +199,23 @@ impl OfflineDataDir {
             super::export_selection::choose(&self.state, row, which, |bundle, bytes| {
                 self.problem_of(bundle, bytes)
             })?;
-        let point = |(point, lacks)| self.point(row, point, lacks);
-        Ok(OfflinePointSelection {
-            complete: complete.into_iter().map(|row| point((row, Vec::new()))).collect(),
-            incomplete: incomplete.into_iter().map(point).collect(),
+        let backup = |(backup, lacks)| self.backup(row, backup, lacks);
+        Ok(OfflineBackupSelection {
+            complete: complete.into_iter().map(|row| backup((row, Vec::new()))).collect(),
+            incomplete: incomplete.into_iter().map(backup).collect(),
         })
     }
 
-    fn point(
+    fn backup(
         &self,
         cluster: &Cluster,
-        row: &PointRow,
+        row: &BackupRow,
         lacks: Vec<UnavailableBundle>,
-    ) -> OfflinePoint {
-        OfflinePoint {
-            point: convert::point_with_bundles(&self.state, row, cluster),
+    ) -> OfflineBackup {
+        OfflineBackup {
+            point: convert::backup_with_bundles(&self.state, row, cluster),
             committed_known: row.index <= self.about.committed_index,
-            proved: row.is_proved(),
+            proved: row.is_complete(),
             lacks,
         }
     }

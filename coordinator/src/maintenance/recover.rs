@@ -53,11 +53,11 @@ pub struct ForcedRecoveryPlan {
     /// Log time of the last entry.
     pub log_time: LogTime,
     /// Number of backups in the state.
-    pub points: u64,
+    pub backups: u64,
     /// Number of required bundles that are neither on this node nor in the bucket.
     pub lost_bundles: u64,
     /// Number of backups that need a lost bundle.
-    pub lost_points: u64,
+    pub lost_backups: u64,
     /// Number of earlier forced recoveries of this fleet.
     pub recoveries: u64,
     /// Whether the node stopped because its history diverged from the leader's.
@@ -144,8 +144,8 @@ fn examine_data_dir(
     // A bundle in the bucket is not lost, even though it is not on this disk.
     let in_bucket = |id: &BundleId| state.bundle(id).is_some_and(|row| row.object.is_some());
     let is_lost = |id: &BundleId| !held.contains(id) && !in_bucket(id);
-    let points: Vec<_> = state.clusters().flat_map(|cluster| state.points(&cluster.id)).collect();
-    let lost_points = points.iter().filter(|p| p.needs.iter().any(is_lost)).count() as u64;
+    let backups: Vec<_> = state.clusters().flat_map(|cluster| state.backups(&cluster.id)).collect();
+    let lost_backups = backups.iter().filter(|p| p.needs.iter().any(is_lost)).count() as u64;
     let others = members.into_iter().filter(|(id, _)| !state.was_removed(*id)).collect();
     let plan = ForcedRecoveryPlan {
         node: this,
@@ -156,9 +156,9 @@ fn examine_data_dir(
         last_term: last.leader_id.term,
         committed_index: committed,
         log_time: state.log_time(),
-        points: points.len() as u64,
+        backups: backups.len() as u64,
         lost_bundles: state.bundles().filter(|(id, _)| is_lost(id)).count() as u64,
-        lost_points,
+        lost_backups,
         recoveries: state.recovery_count(),
         has_diverged: divergence::recorded(data_dir)?.is_some(),
     };

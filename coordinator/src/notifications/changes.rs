@@ -106,7 +106,7 @@ pub(super) fn changed_verdicts(state: &State, now: LogTime) -> Vec<ObservedVerdi
         let mut reasons =
             state.evaluate_protection(cluster, &fleet_findings, false, now).verdict.reasons;
         let is_new = reasons.first().is_some_and(|reason| reason.kind == NO_BACKUP)
-            && state.points(&cluster.id).next().is_none()
+            && state.backups(&cluster.id).next().is_none()
             && now.millis_since(cluster.registered) < FIRST_BACKUP_MS;
         let (queue, has_reasons) = (state.notifications(), state.level() >= LOSS_LEVEL);
         let hashes = reasons.iter().filter(|_| has_reasons).take(VERDICT_REASONS_MAX);

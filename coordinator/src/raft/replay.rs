@@ -67,7 +67,7 @@ pub(crate) fn replay(
                 let voters = voters(&membership);
                 let context = LogContext { index: LogIndex::new(index), voters: &voters };
                 let applied = apply(&mut state, &request, &context);
-                if let (Command::CommitPoint(commit), Outcome::Committed { .. }) =
+                if let (Command::CommitBackup(commit), Outcome::Committed { .. }) =
                     (request.command, applied.outcome)
                 {
                     inline.extend(commit.into_inline_bundles());

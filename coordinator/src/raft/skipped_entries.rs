@@ -65,7 +65,7 @@ impl SkippedEntrySaver {
             let mut bundles = Vec::new();
             for entry in entries {
                 if let EntryPayload::Normal(command) = entry.payload
-                    && let Command::CommitPoint(commit) =
+                    && let Command::CommitBackup(commit) =
                         codec::decode_request(command.bytes()).map_err(unreadable)?.command
                 {
                     bundles.extend(commit.into_inline_bundles());

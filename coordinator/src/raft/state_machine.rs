@@ -244,7 +244,7 @@ impl StateMachine {
         let applied = apply(&mut self.state, &request, &context);
         match before.updates(&self.state) {
             Some(updates) => {
-                for pruned in before.pruned_points(&updates) {
+                for pruned in before.pruned_backups(&updates) {
                     self.feed.release_bundle_lists(pruned);
                 }
                 self.feed.push(FeedEntry {
@@ -272,7 +272,7 @@ impl StateMachine {
         if matches!(applied.outcome, Outcome::TimeConfirmed { was_frozen: true, .. }) {
             self.time_set_at = LogIndex::new(index);
         }
-        if let (Command::CommitPoint(commit), Outcome::Committed { .. }) =
+        if let (Command::CommitBackup(commit), Outcome::Committed { .. }) =
             (request.command, &applied.outcome)
         {
             batch.inline.extend(commit.into_inline_bundles());

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use coordinator_core::{AddedBundle, ChangedContent, CommitContent, CommitPoint, Request};
+use coordinator_core::{AddedBundle, ChangedContent, CommitBackup, CommitContent, Request};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
@@ -67,7 +67,7 @@ fn commit(id: BundleId, carried: Vec<u8>) -> EntryBytes {
         key_bundle: id,
         wraps: id,
     };
-    let commit = CommitPoint {
+    let commit = CommitBackup {
         origin: None,
         cluster: ClusterId::from_bytes([2; 16]),
         epoch: Epoch::new(1),
@@ -76,11 +76,11 @@ fn commit(id: BundleId, carried: Vec<u8>) -> EntryBytes {
         parent_manifest: BundleId::ZERO,
         taken: LogTime::ZERO,
         content: CommitContent::Changed(content),
-        proofs: Vec::new(),
+        source_statuses: Vec::new(),
         items: 0,
         logical_bytes: 0,
     };
-    let command = Command::CommitPoint(Box::new(commit));
+    let command = Command::CommitBackup(Box::new(commit));
     let request = Request { session: None, time: LogTime::ZERO, sender: None, command };
     EntryBytes::new(codec::encode_request(&request))
 }

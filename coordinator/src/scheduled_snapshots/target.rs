@@ -269,8 +269,8 @@ fn write_file(path: &Path, begun: SnapshotPartStream) -> Result<(u64, [u8; 32]),
     let synced = reopen_from_disk(file, path).map_err(io_error("read back", path))?;
     let mut synced = Sha256Reader::new(synced);
     written.read_back(&mut synced).map_err(file_error)?;
-    let proof = written.wait_for_verification().map_err(file_error)?;
-    Ok((proof.bytes, synced.finalize()))
+    let verification = written.wait_for_verification().map_err(file_error)?;
+    Ok((verification.bytes, synced.finalize()))
 }
 
 /// Deletes this fleet's partial files, left by a crashed leader. A deposed leader that is still writing then
@@ -315,16 +315,16 @@ fn save_to_bucket(
     }
     // The object becomes visible only after its last byte is written.
     let (out, written) = write(bucket.writer(name, bytes_max).map_err(bucket_error)?, begun)?;
-    let proof = written.wait_for_verification().map_err(file_error)?;
+    let verification = written.wait_for_verification().map_err(file_error)?;
     out.finish().map_err(bucket_error)?;
     let mut existing = Sha256Reader::new(bucket.reader(name));
-    let found = proof.read_back(&mut existing).map_err(file_error);
+    let found = verification.read_back(&mut existing).map_err(file_error);
     if found.is_err()
         && let Err(error) = bucket.delete(name)
     {
         tracing::warn!(%error, "cannot remove an invalid snapshot");
     }
-    found.map(|()| (proof.bytes, existing.finalize()))
+    found.map(|()| (verification.bytes, existing.finalize()))
 }
 
 #[cfg(test)]

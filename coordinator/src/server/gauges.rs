@@ -30,7 +30,7 @@ const REFRESH_INTERVAL_MAX: Duration = Duration::from_secs(120);
 /// series is never removed.
 const KINDS_MAX: usize = 128;
 /// Maximum number of distinct source names per cluster, for the same reason.
-const SOURCES_MAX: usize = 2 * coordinator_core::limits::PROOFS_MAX;
+const SOURCES_MAX: usize = 2 * coordinator_core::limits::SOURCE_STATUSES_MAX;
 /// Maximum number of distinct labels that one cluster ever reports. Further labels are omitted.
 const LABELS_MAX: usize = 4 * coordinator_core::limits::LABELS_MAX;
 /// Label for all kinds or sources beyond the limit.
@@ -189,11 +189,12 @@ impl GaugeTracker {
             let plan = state.protection_plan(cluster);
             let figures = ClusterGauges {
                 registered: cluster.registered,
-                proved: state.newest_proved_point(&id).map(|point| point.committed),
-                points: state.points(&id).count() as u64,
+                last_complete: state.newest_complete_backup(&id).map(|backup| backup.committed),
+                backups: state.backups(&id).count() as u64,
                 stored_bytes: stored.get(&id).copied().unwrap_or_default(),
                 findings: SEVERITIES.map(findings),
-                agent_seen: last_seen(id).max(state.newest_point(&id).map(|point| point.committed)),
+                agent_seen: last_seen(id)
+                    .max(state.newest_backup(&id).map(|backup| backup.committed)),
                 certificate_ends: party.map(|party| party.ends).filter(|at| *at > LogTime::ZERO),
                 rpo_ms: plan.rpo_ms,
                 drill_passed: state.drills(&id).last_passed().map(|drill| drill.recorded),
@@ -322,15 +323,15 @@ mod tests {
             overview.clusters(&state, LogTime::ZERO, |_| None).remove("c1").flatten().unwrap();
         let newest = Some(LogTime::from_millis(1_000_000));
         assert_eq!(
-            (figures.proved, Some(figures.registered), figures.agent_seen),
+            (figures.last_complete, Some(figures.registered), figures.agent_seen),
             (None, newest, newest)
         );
         let bytes: u64 = state.bundles().map(|(_, row)| row.facts.bytes).sum();
-        assert_eq!((figures.points, figures.stored_bytes), (state.status()[0].points, bytes));
+        assert_eq!((figures.backups, figures.stored_bytes), (state.status()[0].backups, bytes));
         let later = Some(LogTime::from_millis(2_000_000));
         let figures =
             overview.clusters(&state, LogTime::ZERO, |_| later).remove("c1").flatten().unwrap();
-        assert_eq!((figures.proved, figures.agent_seen), (None, later));
+        assert_eq!((figures.last_complete, figures.agent_seen), (None, later));
 
         let gone = overview.clusters(&State::default(), LogTime::ZERO, |_| None);
         assert_eq!(gone, [("c1".to_owned(), None)].into());

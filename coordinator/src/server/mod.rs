@@ -65,8 +65,8 @@ use crate::raft::{RaftNode, StateMachine};
 use crate::server::fatal_error::fatal;
 use crate::server::open_storage::StorageBackends;
 use crate::service::{
-    AccessService, ActsService, AuditService, BackupService, CatalogService, EnrollmentService,
-    FleetService, JOIN_BYTES_MAX, JoinService, KeysService, LocalControl, PeerService,
+    AccessService, AuditService, BackupService, CatalogService, EnrollmentService, FleetService,
+    JOIN_BYTES_MAX, JoinService, KeysService, LocalControl, PeerService, PendingChangeService,
     PoliciesService, RestoreService, ServiceComponents, ServiceContext, SessionPool, TasksService,
     UpdatesService, UploadAdmission,
 };
@@ -496,7 +496,7 @@ async fn router(shared: &ServiceContext) -> Result<Router, ApiError> {
         ))
         .add_service(with_client_auth(
             shared,
-            ActsServer::new(ActsService(shared.clone())).max_decoding_message_size(limit),
+            ActsServer::new(PendingChangeService(shared.clone())).max_decoding_message_size(limit),
         ))
         .add_service(with_client_auth(
             shared,

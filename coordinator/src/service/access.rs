@@ -115,7 +115,7 @@ impl AccessService {
         &self,
         request: Request<v1::RegisterPersonalKeyRequest>,
     ) -> Result<v1::RegisterPersonalKeyResponse, ApiError> {
-        self.0.caller(&request)?.operator("register a personal key", Role::Viewer)?;
+        self.0.caller(&request)?.require_user("register a personal key", Role::Viewer)?;
         let message = request.into_inner();
         let key = PersonalPublicKey::from_slice(&message.public_key)
             .map_err(|_| invalid("public_key: expected 64 bytes"))?;
@@ -131,7 +131,7 @@ impl AccessService {
     ) -> Result<v1::GetAccessLogResponse, ApiError> {
         let (caller, message) = (self.0.caller(&request)?, request.get_ref());
         if caller.restricted_to().is_none() {
-            caller.operator("read the access log", Role::Viewer)?;
+            caller.require_user("read the access log", Role::Viewer)?;
         }
         let state = self.state().await?;
         let cluster = match (caller.restricted_to(), &*message.cluster) {
@@ -166,7 +166,7 @@ impl AccessService {
         &self,
         request: Request<v1::GetClusterSetRequest>,
     ) -> Result<v1::GetClusterSetResponse, ApiError> {
-        self.0.caller(&request)?.operator("list the clusters of a grant", Role::Viewer)?;
+        self.0.caller(&request)?.require_user("list the clusters of a grant", Role::Viewer)?;
         let state = self.state().await?;
         let root = AccessHash::from_slice(&request.get_ref().root)
             .map_err(|_| invalid("root: expected 32 bytes"))?;
@@ -181,7 +181,7 @@ impl AccessService {
         &self,
         request: Request<v1::AppendAccessEntryRequest>,
     ) -> Result<v1::AppendAccessEntryResponse, ApiError> {
-        self.0.caller(&request)?.operator("change the grants or signers", Role::Admin)?;
+        self.0.caller(&request)?.require_user("change the grants or signers", Role::Admin)?;
         let v1::AppendAccessEntryRequest { write_id, entry, set } = request.into_inner();
         let state = self.0.view(false).await?.state;
         let sender = cluster_limit::current_user().unwrap_or_default();
@@ -229,7 +229,7 @@ impl AccessService {
         &self,
         request: Request<v1::ShareReadKeysRequest>,
     ) -> Result<v1::ShareReadKeysResponse, ApiError> {
-        self.0.caller(&request)?.operator("share a cluster's read keys", Role::Viewer)?;
+        self.0.caller(&request)?.require_user("share a cluster's read keys", Role::Viewer)?;
         let message = request.into_inner();
         let cluster = selection::cluster(&*self.state().await?, &message.cluster)?.id;
         if access_review::reason(&self.0.raft.local().state).is_some() {
@@ -249,7 +249,7 @@ impl AccessService {
         &self,
         request: Request<v1::ListAccessRequest>,
     ) -> Result<v1::ListAccessResponse, ApiError> {
-        self.0.caller(&request)?.operator("list personal keys and readers", Role::Viewer)?;
+        self.0.caller(&request)?.require_user("list personal keys and readers", Role::Viewer)?;
         let (message, state) = (request.get_ref(), &*self.state().await?);
         let filter = ClusterFilter::of(state, &message.cluster, &[])?;
         let rows = filter.clusters(state).take_while(|_| !message.users_only);

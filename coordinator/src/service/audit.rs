@@ -52,7 +52,7 @@ fn place(at: AuditHead) -> v1::AuditPlace {
 fn actor(entry: &AuditEntry, names: &ClusterNames) -> v1::AuditActor {
     let sender = &entry.sender;
     let (role, cluster_name) = match &sender.actor {
-        Actor::Operator { role, .. } => (role.as_str().to_owned(), String::new()),
+        Actor::User { role, .. } => (role.as_str().to_owned(), String::new()),
         Actor::Agent(cluster) => (String::new(), names.get(cluster).cloned().unwrap_or_default()),
         Actor::Coordinator(_) | Actor::Token(_) | Actor::Console(_) => Default::default(),
     };
@@ -91,7 +91,7 @@ struct AuditFilter {
     since_ms: u64,
     until_ms: u64,
     actor: String,
-    act: String,
+    action: String,
     cluster: Option<ClusterId>,
     refused_only: bool,
 }
@@ -116,7 +116,7 @@ impl AuditFilter {
             since_ms: message.since_ms,
             until_ms: if message.until_ms == 0 { u64::MAX } else { message.until_ms },
             actor: message.actor.clone(),
-            act: message.act.clone(),
+            action: message.act.clone(),
             cluster,
             refused_only: message.refused_only,
         })
@@ -137,7 +137,7 @@ impl AuditFilter {
             entry.subject.cluster == Some(cluster) || entry.sender.actor == Actor::Agent(cluster)
         };
         (self.since_ms..=self.until_ms).contains(&time)
-            && (self.act.is_empty() || entry.act == self.act)
+            && (self.action.is_empty() || entry.act == self.action)
             && (!self.refused_only || entry.is_refused())
             && self.cluster.is_none_or(is_of_cluster)
             && (self.actor.is_empty() || is_actor())
@@ -382,7 +382,7 @@ impl AuditService {
         &self,
         request: Request<v1::ListActsRequest>,
     ) -> Result<v1::ListActsResponse, ApiError> {
-        self.0.caller(&request)?.operator("read the audit log", Role::Viewer)?;
+        self.0.caller(&request)?.require_user("read the audit log", Role::Viewer)?;
         self.0.list_acts(request.into_inner()).await
     }
 
@@ -390,7 +390,7 @@ impl AuditService {
         &self,
         request: Request<v1::VerifyAuditRequest>,
     ) -> Result<v1::VerifyAuditResponse, ApiError> {
-        self.0.caller(&request)?.operator("verify the audit log", Role::Viewer)?;
+        self.0.caller(&request)?.require_user("verify the audit log", Role::Viewer)?;
         let message = request.get_ref();
         let node = self.0.resolve_node(message.node_id, &message.node_name).await?;
         self.0.verify_audit(node.get()).await
@@ -400,7 +400,7 @@ impl AuditService {
         &self,
         request: Request<v1::ExportAuditRequest>,
     ) -> Result<ReceiverStreamOf<v1::ExportAuditPart>, ApiError> {
-        self.0.caller(&request)?.operator("export the audit log", Role::Viewer)?;
+        self.0.caller(&request)?.require_user("export the audit log", Role::Viewer)?;
         self.0.export_audit().await
     }
 
@@ -413,7 +413,7 @@ impl AuditService {
             caller.restricted_to().is_some_and(|own| own.as_bytes()[..] == message.cluster_id)
                 && matches!(message.usage, Some(v1::record_backup_use_request::Usage::Restore(_)));
         if !is_own_restore {
-            caller.operator("record the use of a backup", Role::Viewer)?;
+            caller.require_user("record the use of a backup", Role::Viewer)?;
         }
         let cluster = convert::cluster_id(&message.cluster_id, "cluster_id")?;
         // The backup itself may have been pruned since it was read.
@@ -423,7 +423,7 @@ impl AuditService {
         let sequence = (message.sequence > 0).then(|| Sequence::new(message.sequence));
         let subject = AuditSubject { sequence, ..AuditSubject::cluster(cluster) }.with_text(&text);
         let event =
-            RecordEvent { act: action.to_owned(), subject, refusal: String::new(), count: 1 };
+            RecordEvent { action: action.to_owned(), subject, refusal: String::new(), count: 1 };
         match self.0.write(message.write_id.as_ref(), Command::RecordEvent(Box::new(event))).await?
         {
             Outcome::EventRecorded { .. } => {}

@@ -88,7 +88,7 @@ impl CatalogService {
         let mut backup = self.get(&caller, lookup.clone()).boxed().await?;
         let state = self.0.raft.local().state;
         // Use the cluster that `get` authorized, because its name may since have been reused.
-        let cluster = backup.point.as_ref().map_or(&[][..], |point| &point.cluster_id[..]);
+        let cluster = backup.point.as_ref().map_or(&[][..], |backup| &backup.cluster_id[..]);
         let cluster = ClusterId::from_slice(cluster)
             .map_err(|_| ApiError::new(Code::Internal, "the backup has no cluster ID"))?;
         let leased = state.read(&lease).filter(|row| row.cluster == cluster);
@@ -97,14 +97,14 @@ impl CatalogService {
             lookup.which = Some(v1::get_point_request::Which::Sequence(sequence.get()));
             backup = self.get(&caller, lookup).boxed().await?;
         } else {
-            let sequence = Sequence::new(backup.point.as_ref().map_or(0, |point| point.sequence));
+            let sequence = Sequence::new(backup.point.as_ref().map_or(0, |backup| backup.sequence));
             let purpose = convert::purpose(&state, purpose)?;
             let command = OpenReadLease { lease, cluster, sequence, purpose, ttl_ms };
             self.0.write(None, Command::OpenReadLease(command)).boxed().await?;
         }
         // The lease is open, so the call must succeed. No data is sent without its audit event.
         let bundles = match (self.0.record_read(cluster).boxed().await, &backup.point) {
-            (Ok(()), Some(point)) => self.read_opening_bundles(&state, point).await,
+            (Ok(()), Some(backup)) => self.read_opening_bundles(&state, backup).await,
             _ => Vec::new(),
         };
         let lease_id = convert::bytes_of(lease.as_bytes());
@@ -113,10 +113,10 @@ impl CatalogService {
     }
 
     /// Reads a backup's keys and manifests, as far as they fit in one message.
-    async fn read_opening_bundles(&self, state: &State, point: &v1::Point) -> Vec<Bytes> {
+    async fn read_opening_bundles(&self, state: &State, backup: &v1::Point) -> Vec<Bytes> {
         let (mut budget, mut reads) = (MESSAGE_BYTES_MAX, Vec::new());
         for id in
-            [&point.wraps_id, &point.key_bundle_id, &point.manifest_id, &point.base_manifest_id]
+            [&backup.wraps_id, &backup.key_bundle_id, &backup.manifest_id, &backup.base_manifest_id]
         {
             if let Ok(id) = BundleId::from_slice(id)
                 && let Some(range) = IncludedRange::select(state, (id, 0, 0), &mut budget)

@@ -2,7 +2,7 @@
 //! bundles.
 
 use coordinator_core::{
-    Command, EndReadLease, OpenReadLease, Outcome, PointRow, RenewLease, State,
+    BackupRow, Command, EndReadLease, OpenReadLease, Outcome, RenewLease, State,
 };
 use futures::StreamExt;
 use futures::stream::BoxStream;
@@ -24,7 +24,7 @@ pub(crate) struct CatalogService(pub(crate) ServiceContext);
 
 type BundleStream = BoxStream<'static, Result<v1::ReadBundleResponse, Status>>;
 
-fn point_not_found(cluster: &str, what: &str) -> ApiError {
+fn backup_not_found(cluster: &str, what: &str) -> ApiError {
     let list = Code::LIST_BACKUPS;
     let message =
         format!("cluster {cluster:?} has no backup {what}; run {list} to list its backups");
@@ -54,37 +54,37 @@ fn page_token(token: &str) -> Result<Option<(u32, LogIndex)>, ApiError> {
     })
 }
 
-fn matches_filter(state: &State, row: &PointRow, request: &v1::ListPointsRequest) -> bool {
+fn matches_filter(state: &State, row: &BackupRow, request: &v1::ListPointsRequest) -> bool {
     let committed = row.committed.as_millis();
     committed >= request.since_ms
         && (request.until_ms == 0 || committed <= request.until_ms)
-        && (!request.proved_only || (row.is_proved() && state.absent_of(row) == 0))
+        && (!request.proved_only || (row.is_complete() && state.absent_of(row) == 0))
 }
 
 fn find<'a>(
     view: &'a AppliedStateView,
     cluster: &coordinator_core::Cluster,
     which: &v1::get_point_request::Which,
-) -> Result<&'a PointRow, ApiError> {
+) -> Result<&'a BackupRow, ApiError> {
     use v1::get_point_request::Which;
     let state = &view.state;
     match which {
         Which::Sequence(sequence) => {
-            state.point(&cluster.id, Sequence::new(*sequence)).ok_or_else(|| {
+            state.backup(&cluster.id, Sequence::new(*sequence)).ok_or_else(|| {
                 let existed = (1..cluster.head.sequence.get()).contains(sequence);
                 let reason = match existed && state.policies().is_some() {
                     true => " (it may have been pruned; check `strongroom audit list`)",
                     false => "",
                 };
-                point_not_found(&cluster.name, &format!("with number {sequence}{reason}"))
+                backup_not_found(&cluster.name, &format!("with number {sequence}{reason}"))
             })
         }
         Which::AtMs(at) => state
-            .point_at(&cluster.id, LogTime::from_millis(*at))
-            .ok_or_else(|| point_not_found(&cluster.name, "at or before that time")),
+            .backup_at(&cluster.id, LogTime::from_millis(*at))
+            .ok_or_else(|| backup_not_found(&cluster.name, "at or before that time")),
         Which::Newest(_) => state
-            .point(&cluster.id, cluster.head.sequence)
-            .ok_or_else(|| point_not_found(&cluster.name, "yet")),
+            .backup(&cluster.id, cluster.head.sequence)
+            .ok_or_else(|| backup_not_found(&cluster.name, "yet")),
     }
 }
 
@@ -119,7 +119,7 @@ impl CatalogService {
             if convert::is_revoked(state, cluster) {
                 revoked_clusters.push(cluster.name.clone());
             }
-            for row in state.points(&cluster.id).rev() {
+            for row in state.backups(&cluster.id).rev() {
                 if matches_filter(state, row, &message) {
                     rows.push((row, cluster));
                 }
@@ -159,7 +159,7 @@ impl CatalogService {
                         state,
                         row,
                         &look,
-                        convert::point(state, row, cluster),
+                        convert::backup(state, row, cluster),
                     )
                 })
                 .collect(),
@@ -193,7 +193,7 @@ impl CatalogService {
                 &view.state,
                 row,
                 &look,
-                convert::point_with_bundles(&view.state, row, cluster),
+                convert::backup_with_bundles(&view.state, row, cluster),
             )),
             cluster: Some(convert::cluster(&view.state, cluster)),
             fleet_id: convert::bytes_of(self.0.config.fleet.id.as_bytes()),
@@ -207,7 +207,7 @@ impl CatalogService {
         state: &State,
         cluster: &coordinator_core::Cluster,
         which: &v1::get_point_request::Which,
-        found: Option<&PointRow>,
+        found: Option<&BackupRow>,
     ) -> Result<(), ApiError> {
         let until = LogTime::from_millis(match which {
             v1::get_point_request::Which::Sequence(_) => return Ok(()),
@@ -218,7 +218,7 @@ impl CatalogService {
             return Ok(());
         }
         let has_newer = self.0.bundle_manager.catalog_has_newer(state, cluster.id, found, until);
-        // Agents must keep backing up. After `POINT_NOT_FOUND`, all releases get the parent of their
+        // Agents must keep backing up. After `BACKUP_NOT_FOUND`, all releases get the parent of their
         // next backup from a new session.
         let is_agent = caller.restricted_to().is_some();
         let code = match has_newer.await {

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use coordinator_core::{
-    Actor, AuditSender, Command, CreateEnrolToken, EnrollGrant, OperatorRole, Outcome, PrincipalId,
-    SetPolicies, State,
+    Actor, AuditSender, Command, CreateEnrollToken, EnrollGrant, Outcome, PrincipalId, SetPolicies,
+    State, UserRole,
 };
 use proto::authority::certificate_digest;
 use proto::{ApiError, v1};
@@ -53,8 +53,8 @@ fn first_admin_state(state: &State) -> FirstAdminState {
     }
     let mut users = state.principals().filter_map(|(id, row)| match id {
         // An SSO login must not prevent the first admin from enrolling.
-        PrincipalId::Operator(name) if proto_types::is_sso_user_name(name) => None,
-        PrincipalId::Operator(name) => Some((name, row)),
+        PrincipalId::User(name) if proto_types::is_sso_user_name(name) => None,
+        PrincipalId::User(name) => Some((name, row)),
         PrincipalId::Agent(_) | PrincipalId::Coordinator(_) => None,
     });
     match (users.next(), users.next()) {
@@ -142,9 +142,9 @@ impl LocalControl {
         let FirstAdminState::Unclaimed(name) = self.facts().await?.first_admin else {
             return Ok(false);
         };
-        let grant = EnrollGrant::Operator { name, role: OperatorRole::Admin, again: true };
-        let token = CreateEnrolToken { token: hash, grant, count: 1, ttl_ms };
-        self.0.write(None, Command::CreateEnrolToken(Box::new(token))).await?;
+        let grant = EnrollGrant::User { name, role: UserRole::Admin, again: true };
+        let token = CreateEnrollToken { token: hash, grant, count: 1, ttl_ms };
+        self.0.write(None, Command::CreateEnrollToken(Box::new(token))).await?;
         // The earlier token may have been used just before this one replaced it.
         Ok(self.facts().await?.first_admin != FirstAdminState::Claimed)
     }
@@ -164,7 +164,7 @@ impl LocalControl {
         file.test(&state)?;
         let command = Command::SetPolicies(SetPolicies { policies: Arc::new(file.policies) });
         let mut request = core_request(None, command);
-        let actor = Actor::Operator { name: requester.to_owned(), role: OperatorRole::Admin };
+        let actor = Actor::User { name: requester.to_owned(), role: UserRole::Admin };
         request.sender = Some(AuditSender { actor, certificate: None, via: self.0.config.node_id });
         match self.0.propose_checked(request).await? {
             Outcome::RetentionSet { change_id, .. } => {

@@ -115,7 +115,7 @@ impl KeysService {
         );
         let (clusters, pending): (Vec<_>, Vec<_>) = page.rows.into_iter().unzip();
         let attested = state.attestations().filter(|_| only.is_none());
-        let is_admin = caller.operator("read the encrypted root key", Role::Admin).is_ok()
+        let is_admin = caller.require_user("read the encrypted root key", Role::Admin).is_ok()
             && cluster_limit::current(state).is_none();
         let authority = state.authority();
         Ok(v1::GetKeyStatusResponse {
@@ -187,7 +187,7 @@ impl KeysService {
         let cluster = if message.cluster_name.is_empty() {
             caller.agent()?
         } else {
-            caller.operator("replace a cluster's wrapped keys", Role::Admin)?;
+            caller.require_user("replace a cluster's wrapped keys", Role::Admin)?;
             selection::cluster(&view.state, &message.cluster_name)?.id
         };
         self.0.check_size(message.wraps.len() as u64)?;
@@ -374,7 +374,7 @@ impl KeysService {
     ) -> Result<v1::GetKeyStatusResponse, ApiError> {
         let caller = self.0.caller(&request)?;
         if caller.restricted_to().is_none() {
-            caller.operator("view the key status", Role::Viewer)?;
+            caller.require_user("view the key status", Role::Viewer)?;
         }
         self.status(&caller, request.get_ref()).await
     }
@@ -398,7 +398,7 @@ impl KeysService {
         &self,
         request: Request<v1::RotateRecoveryRequest>,
     ) -> Result<v1::RotateRecoveryResponse, ApiError> {
-        self.0.caller(&request)?.operator("rotate the recovery key", Role::Admin)?;
+        self.0.caller(&request)?.require_user("rotate the recovery key", Role::Admin)?;
         self.rotate(request.into_inner()).await
     }
 
@@ -414,7 +414,7 @@ impl KeysService {
         &self,
         request: Request<v1::AttestShareRequest>,
     ) -> Result<v1::AttestShareResponse, ApiError> {
-        self.0.caller(&request)?.operator("attest a share", Role::Operator)?;
+        self.0.caller(&request)?.require_user("attest a share", Role::Operator)?;
         self.attest(request.into_inner()).await
     }
 
@@ -422,7 +422,7 @@ impl KeysService {
         &self,
         request: Request<v1::OrderKeysRequest>,
     ) -> Result<v1::OrderKeysResponse, ApiError> {
-        self.0.caller(&request)?.operator("request a key rotation", Role::Admin)?;
+        self.0.caller(&request)?.require_user("request a key rotation", Role::Admin)?;
         self.order(request.into_inner()).await
     }
 
@@ -446,7 +446,7 @@ impl KeysService {
         &self,
         request: Request<v1::ApproveLineageRequest>,
     ) -> Result<v1::ApproveLineageResponse, ApiError> {
-        self.0.caller(&request)?.operator("approve a signing key", Role::Admin)?;
+        self.0.caller(&request)?.require_user("approve a signing key", Role::Admin)?;
         self.approve(request.into_inner()).await
     }
 }

@@ -72,7 +72,7 @@ pub(crate) use enrollment::join::{JoinService, MESSAGE_BYTES_MAX as JOIN_BYTES_M
 pub(crate) use fleet::FleetService;
 pub(crate) use keys::KeysService;
 pub(crate) use peer::PeerService;
-pub(crate) use pending_changes::ActsService;
+pub(crate) use pending_changes::PendingChangeService;
 pub(crate) use policies::PoliciesService;
 pub(crate) use request::session_pool::SessionPool;
 pub(crate) use restore::RestoreService;
@@ -248,7 +248,7 @@ impl ServiceContext {
         request.sender = request.sender.or_else(AuditContext::sender);
         let actor = request.sender.as_ref().map(|sender| &sender.actor);
         let is_routine = matches!(actor, None | Some(Actor::Agent(_) | Actor::Coordinator(_)));
-        if matches!(actor, Some(Actor::Operator { .. })) {
+        if matches!(actor, Some(Actor::User { .. })) {
             self.require_effective(&request.command, &before).boxed().await?;
         }
         // A retry of these changes nothing, but its first attempt may not have reached the bucket.
@@ -284,7 +284,7 @@ impl ServiceContext {
             return Ok(());
         }
         let event =
-            RecordEvent { act: action.to_owned(), subject, refusal: String::new(), count: 1 };
+            RecordEvent { action: action.to_owned(), subject, refusal: String::new(), count: 1 };
         let command = Command::RecordEvent(Box::new(event));
         match self.propose_checked(core_request(None, command)).await? {
             Outcome::EventRecorded { .. } => Ok(()),

@@ -2,7 +2,7 @@
 //! holds, and key erasure records.
 
 use coordinator_core::{
-    Command, DecideChange, Erasure, Hold, HoldPoint, Outcome, PendingChange, PendingChangeRow,
+    Command, DecideChange, Erasure, Hold, HoldBackup, Outcome, PendingChange, PendingChangeRow,
     Refusal, RequestChange, SetChangeDelay, State,
 };
 use proto::identity::Role;
@@ -26,7 +26,7 @@ const AGENT_HOLD_MS_MAX: u64 = 8 * 24 * 60 * 60 * 1000;
 /// The expiry reported for a backup that a finding holds: 9999-01-01.
 const INDEFINITELY: LogTime = LogTime::from_millis(253_370_764_800_000);
 
-pub(crate) struct ActsService(pub(crate) ServiceContext);
+pub(crate) struct PendingChangeService(pub(crate) ServiceContext);
 
 impl ServiceContext {
     async fn request_change(&self, message: v1::RequestActRequest) -> Result<LogIndex, ApiError> {
@@ -116,9 +116,9 @@ impl ServiceContext {
         };
         let newest = cluster.head.sequence;
         let sequence = if message.sequence == 0 { newest } else { Sequence::new(message.sequence) };
-        let command = Command::HoldPoint(HoldPoint { cluster: cluster.id, sequence, until });
+        let command = Command::HoldBackup(HoldBackup { cluster: cluster.id, sequence, until });
         match self.write(message.write_id.as_ref(), command).await? {
-            Outcome::PointHeld { until } => {
+            Outcome::BackupHeld { until } => {
                 Ok(v1::HoldPointResponse { sequence: sequence.get(), until_ms: until.as_millis() })
             }
             outcome => Err(super::unexpected(&outcome)),
@@ -183,7 +183,7 @@ fn holds_page(
             .map(move |(sequence, hold)| (place(sequence), convert::hold(cluster, sequence, hold)));
         let by_findings = state.finding_holds(&cluster.id);
         let by_findings =
-            by_findings.filter(|(sequence, ..)| state.point(&cluster.id, *sequence).is_some());
+            by_findings.filter(|(sequence, ..)| state.backup(&cluster.id, *sequence).is_some());
         timed.chain(by_findings.map(move |(sequence, key, finding)| {
             let until = finding.expires().unwrap_or(INDEFINITELY);
             let hold = Hold { until, by: String::new(), since: finding.since };
@@ -217,7 +217,7 @@ fn erased_keys_message(state: &State, id: LogIndex, row: &Erasure) -> v1::Erased
     }
 }
 
-grpc_service!(Acts for ActsService {
+grpc_service!(Acts for PendingChangeService {
     fn hold_point(v1::HoldPointRequest) -> v1::HoldPointResponse as "HoldPoint", Filtered;
     fn list_holds(v1::ListHoldsRequest) -> v1::ListHoldsResponse as "ListHolds", Filtered;
     fn list_erasures(v1::ListErasuresRequest)
@@ -229,7 +229,7 @@ grpc_service!(Acts for ActsService {
         -> v1::ListWaitingActsResponse as "ListWaitingActs", Filtered;
 });
 
-impl ActsService {
+impl PendingChangeService {
     async fn hold_point(
         &self,
         request: Request<v1::HoldPointRequest>,
@@ -239,7 +239,7 @@ impl ActsService {
         // limited time.
         let own = caller.restricted_to();
         if own.is_none() {
-            caller.operator("hold a backup", Role::Operator)?;
+            caller.require_user("hold a backup", Role::Operator)?;
         }
         self.0.hold_point(request.into_inner(), own).await
     }
@@ -248,7 +248,7 @@ impl ActsService {
         &self,
         request: Request<v1::ListHoldsRequest>,
     ) -> Result<v1::ListHoldsResponse, ApiError> {
-        self.0.caller(&request)?.operator("list holds", Role::Viewer)?;
+        self.0.caller(&request)?.require_user("list holds", Role::Viewer)?;
         let stale = request.get_ref().stale;
         let view = self.0.view(stale).await?;
         let now = self.0.raft.log_time_now().await;
@@ -265,7 +265,7 @@ impl ActsService {
         &self,
         request: Request<v1::ListErasuresRequest>,
     ) -> Result<v1::ListErasuresResponse, ApiError> {
-        self.0.caller(&request)?.operator("list erased keys", Role::Viewer)?;
+        self.0.caller(&request)?.require_user("list erased keys", Role::Viewer)?;
         let stale = request.get_ref().stale;
         let view = self.0.view(stale).await?;
         let state = &view.state;
@@ -298,7 +298,7 @@ impl ActsService {
         &self,
         request: Request<v1::SetActDelayRequest>,
     ) -> Result<v1::SetActDelayResponse, ApiError> {
-        self.0.caller(&request)?.operator("set the delay for pending changes", Role::Admin)?;
+        self.0.caller(&request)?.require_user("set the delay for pending changes", Role::Admin)?;
         self.0.set_act_delay(request.into_inner()).await
     }
 
@@ -306,7 +306,7 @@ impl ActsService {
         &self,
         request: Request<v1::ListWaitingActsRequest>,
     ) -> Result<v1::ListWaitingActsResponse, ApiError> {
-        self.0.caller(&request)?.operator("list pending changes", Role::Viewer)?;
+        self.0.caller(&request)?.require_user("list pending changes", Role::Viewer)?;
         let stale = request.get_ref().stale;
         let view = self.0.view(stale).await?;
         let state = &view.state;

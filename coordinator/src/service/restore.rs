@@ -43,7 +43,7 @@ pub(crate) struct RestoreService(pub(crate) ServiceContext);
 
 impl RestoreService {
     fn require_admin<T>(&self, request: &Request<T>) -> Result<(), ApiError> {
-        self.0.caller(request)?.operator("restore a coordinator snapshot", Role::Admin)
+        self.0.caller(request)?.require_user("restore a coordinator snapshot", Role::Admin)
     }
 
     async fn begin(

@@ -133,7 +133,7 @@ impl TasksService {
         &self,
         request: Request<v1::CreateTaskRequest>,
     ) -> Result<v1::Task, ApiError> {
-        self.0.caller(&request)?.operator("request backups and drills", Role::Operator)?;
+        self.0.caller(&request)?.require_user("request backups and drills", Role::Operator)?;
         let message = request.get_ref();
         let command = create_command(&self.0.view(false).await?.state, message)?;
         match self.0.write(message.write_id.as_ref(), Command::CreateTask(command)).await? {
@@ -143,7 +143,7 @@ impl TasksService {
     }
 
     async fn get_task(&self, request: Request<v1::GetTaskRequest>) -> Result<v1::Task, ApiError> {
-        self.0.caller(&request)?.operator("view a task", Role::Viewer)?;
+        self.0.caller(&request)?.require_user("view a task", Role::Viewer)?;
         self.task(LogIndex::new(request.get_ref().id)).await
     }
 
@@ -151,7 +151,7 @@ impl TasksService {
         &self,
         request: Request<v1::ListTasksRequest>,
     ) -> Result<v1::ListTasksResponse, ApiError> {
-        self.0.caller(&request)?.operator("list tasks", Role::Viewer)?;
+        self.0.caller(&request)?.require_user("list tasks", Role::Viewer)?;
         let (state, named) = (&self.0.view(false).await?.state, &request.get_ref().cluster);
         let cluster = (!named.is_empty()).then(|| selection::cluster(state, named)).transpose()?;
         let tasks = state.tasks().rev().filter(|(_, task)| {
@@ -167,7 +167,7 @@ impl TasksService {
         &self,
         request: Request<v1::CancelTaskRequest>,
     ) -> Result<v1::Task, ApiError> {
-        self.0.caller(&request)?.operator("cancel a task", Role::Operator)?;
+        self.0.caller(&request)?.require_user("cancel a task", Role::Operator)?;
         let (message, task) = (request.get_ref(), LogIndex::new(request.get_ref().id));
         let state = self.0.view(false).await?.state;
         visible_task(&state, task)?;
@@ -203,7 +203,7 @@ impl TasksService {
         let cluster = if is_agent {
             caller.agent()?
         } else {
-            caller.operator("record a drill", Role::Operator)?;
+            caller.require_user("record a drill", Role::Operator)?;
             selection::cluster(&self.0.view(false).await?.state, &message.cluster)?.id
         };
         let result = message.result.as_ref().ok_or_else(|| convert::invalid("result: missing"))?;
@@ -233,7 +233,7 @@ impl TasksService {
         &self,
         request: Request<v1::CheckDrillTargetRequest>,
     ) -> Result<v1::CheckDrillTargetResponse, ApiError> {
-        self.0.caller(&request)?.operator("check the target of a drill", Role::Operator)?;
+        self.0.caller(&request)?.require_user("check the target of a drill", Role::Operator)?;
         let visible = self.0.view(false).await?.state;
         // The view lacks the clusters that a limit hides. The local state is at least as recent.
         let all = self.0.raft.local().state;
@@ -244,7 +244,7 @@ impl TasksService {
         &self,
         request: Request<v1::ListClusterHistoriesRequest>,
     ) -> Result<v1::ListClusterHistoriesResponse, ApiError> {
-        self.0.caller(&request)?.operator("view the backup history", Role::Viewer)?;
+        self.0.caller(&request)?.require_user("view the backup history", Role::Viewer)?;
         let message = request.get_ref();
         let view = self.0.view(message.stale).await?;
         let state = &view.state;

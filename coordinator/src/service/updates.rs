@@ -99,13 +99,13 @@ fn message(state: &State, entry: &FeedEntry, update: &StateUpdate) -> v1::Update
         StateUpdateKind::ClusterDeleted => {
             cluster.map(|row| What::ClusterDeleted(convert::cluster_as(row, true)))
         }
-        StateUpdateKind::Point(point, at_commit) => {
+        StateUpdateKind::Backup(backup, at_commit) => {
             // The state no longer knows the bundles of a backup that was pruned or deleted.
-            let current = state.point(&point.cluster, point.sequence);
+            let current = state.backup(&backup.cluster, backup.sequence);
             let counts = current.map_or(*at_commit, |row| state.bundle_counts(row));
-            cluster.map(|row| What::Point(convert::point_with_counts(point, row, counts)))
+            cluster.map(|row| What::Point(convert::backup_with_counts(backup, row, counts)))
         }
-        StateUpdateKind::PointsRemoved(sequences) => {
+        StateUpdateKind::BackupsRemoved(sequences) => {
             let sequences = sequences.iter().map(|sequence| sequence.get()).collect();
             Some(What::PointsRemoved(v1::RemovedPoints { sequences }))
         }
@@ -266,7 +266,7 @@ impl UpdatesService {
         request: Request<v1::WatchRequest>,
     ) -> Result<BoxStream<'static, Result<v1::WatchResponse, Status>>, ApiError> {
         let caller = self.0.caller(&request)?;
-        caller.operator("watch the fleet", Role::Viewer)?;
+        caller.require_user("watch the fleet", Role::Viewer)?;
         let watch = UpdateWatch::begin(&self.0, caller, request.into_inner()).await?;
         // Responses are produced on demand, so a client that does not read uses no resources.
         let answers = futures::stream::try_unfold(watch, |mut watch| async move {

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use coordinator_core::{
-    Actor, AuditSender, Command, ConfirmTime, Event, InitFleet, LogContext, OperatorRole,
-    RaiseLevel, RecoveryPublicKey, Request, State, Voters, apply,
+    Actor, AuditSender, Command, ConfirmTime, Event, InitFleet, LogContext, RaiseLevel,
+    RecoveryPublicKey, Request, State, UserRole, Voters, apply,
 };
 use proto_types::{Level, LogIndex, LogTime, NodeId};
 use storage::data_dir::DataDirIdentity;
@@ -25,7 +25,7 @@ fn audit_store(disk: &SimDisk) -> AuditStore {
 fn state_with_entries(audit_store: &AuditStore, entries: u64) -> State {
     let mut state = State::new();
     let voters = Voters::of([NodeId::new(1)].into());
-    let actor = Actor::Operator { name: "ann".to_owned(), role: OperatorRole::Admin };
+    let actor = Actor::User { name: "ann".to_owned(), role: UserRole::Admin };
     let sender = AuditSender { actor, certificate: Some([5; 32]), via: NodeId::new(1) };
     let recovery = RecoveryPublicKey { hpke: [1; 32], signing: [2; 32] };
     let init = InitFleet { fleet: FLEET, name: "f".to_owned(), recovery };

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 
-use coordinator_core::{Cluster, PointRow, StateUpdate, StateUpdateKind};
+use coordinator_core::{BackupRow, Cluster, StateUpdate, StateUpdateKind};
 use proto_types::{ClusterId, LogIndex, LogTime, lock};
 
 /// Number of updates retained: one hour for a thousand clusters with one backup per minute each.
@@ -26,7 +26,7 @@ pub(crate) struct FeedEntry {
 impl FeedEntry {
     fn weight(&self) -> usize {
         let of = |update: &StateUpdate| match &update.what {
-            StateUpdateKind::PointsRemoved(sequences) => {
+            StateUpdateKind::BackupsRemoved(sequences) => {
                 sequences.len().div_ceil(REMOVED_PER_UPDATE)
             }
             _ => 1,
@@ -89,14 +89,14 @@ impl UpdateFeed {
     ///
     /// The update shares the backup's row with the state, and would keep all of it in memory. The
     /// lists are most of the row. Watchers receive only the counts of bundles, which the update has.
-    pub(crate) fn release_bundle_lists(&self, pruned: &PointRow) {
+    pub(crate) fn release_bundle_lists(&self, pruned: &BackupRow) {
         let mut kept = lock(&self.0);
         let Ok(at) = kept.entries.binary_search_by_key(&pruned.index, |entry| entry.index) else {
             return;
         };
         for update in &mut Arc::make_mut(&mut kept.entries[at]).updates {
             // The index of a restored backup refers to another log, so compare the backup too.
-            if let StateUpdateKind::Point(row, _) = &mut update.what
+            if let StateUpdateKind::Backup(row, _) = &mut update.what
                 && (row.cluster, row.sequence) == (pruned.cluster, pruned.sequence)
             {
                 let row = Arc::make_mut(row);
@@ -135,15 +135,15 @@ mod tests {
 
     use super::*;
 
-    fn removal(index: u64, points: usize) -> FeedEntry {
-        let what = StateUpdateKind::PointsRemoved(vec![Sequence::new(1); points]);
+    fn removal(index: u64, backups: usize) -> FeedEntry {
+        let what = StateUpdateKind::BackupsRemoved(vec![Sequence::new(1); backups]);
         let updates = vec![StateUpdate { cluster: None, what }];
         FeedEntry { index: LogIndex::new(index), time: LogTime::ZERO, updates }
     }
 
     /// Returns a backup that needs these bundles, and was committed at the index `sequence`.
-    fn backup(sequence: u64, bundles: &[BundleId]) -> PointRow {
-        PointRow {
+    fn backup(sequence: u64, bundles: &[BundleId]) -> BackupRow {
+        BackupRow {
             cluster: ClusterId::from_bytes([1; 16]),
             sequence: Sequence::new(sequence),
             parent: Sequence::new(sequence - 1),
@@ -161,7 +161,7 @@ mod tests {
             epoch: Epoch::new(1),
             lineage: 0,
             lease: None,
-            proofs: Vec::new(),
+            source_statuses: Vec::new(),
             items: 3,
             logical_bytes: 4,
             stored_bytes_added: 5,
@@ -175,7 +175,7 @@ mod tests {
     fn feed_frees_bundle_lists_of_pruned_backups_only() {
         let (feed, bundles) = (UpdateFeed::default(), [BundleId::of(b"config")]);
         let counts = BundleCounts { in_bucket: 1, ..BundleCounts::default() };
-        let commit = |row| StateUpdateKind::Point(Arc::new(row), counts);
+        let commit = |row| StateUpdateKind::Backup(Arc::new(row), counts);
         for sequence in 1..=3 {
             let mut updates = Vec::with_capacity(4);
             updates.push(StateUpdate { cluster: None, what: commit(backup(sequence, &bundles)) });
@@ -184,7 +184,7 @@ mod tests {
         feed.release_bundle_lists(&backup(2, &bundles));
         // A backup that is not in the feed, and a restored one with the index of another.
         feed.release_bundle_lists(&backup(9, &bundles));
-        feed.release_bundle_lists(&PointRow { index: LogIndex::new(3), ..backup(8, &bundles) });
+        feed.release_bundle_lists(&BackupRow { index: LogIndex::new(3), ..backup(8, &bundles) });
 
         let entries = feed.between(LogIndex::new(0), LogIndex::new(9), 9).unwrap();
         let found: Vec<_> = entries.iter().map(|entry| entry.updates[0].what.clone()).collect();

@@ -65,7 +65,7 @@ impl CertificateTerms {
 pub const fn default_life_ms(party: &Principal) -> u64 {
     match party {
         Principal::Coordinator(_) => YEAR_MS,
-        Principal::Agent(_) | Principal::Operator { .. } => 90 * DAY_MS,
+        Principal::Agent(_) | Principal::User { .. } => 90 * DAY_MS,
     }
 }
 

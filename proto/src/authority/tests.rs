@@ -142,7 +142,7 @@ fn pinned_root_is_the_only_one_trusted() {
 fn certificates_carry_generation_and_renewal_time() {
     let (root, intermediate) = fleet();
     let key = PrivateKey::generate().unwrap();
-    let party = Principal::Operator { name: "ann".to_owned(), role: Role::Admin };
+    let party = Principal::User { name: "ann".to_owned(), role: Role::Admin };
     let ann = Identity { fleet: FLEET, party };
     for (generation, life_ms, ends_ms, renews_ms) in [
         (0, 90_000, 90_000, 60_000),

@@ -131,7 +131,7 @@ impl FleetClient {
     /// Applies the settings that depend on a new client's certificate.
     fn adopt_certificate(&self, tls: &TlsMaterial) {
         self.shown.store(tls.certificate_metadata().authority, Ordering::Relaxed);
-        if matches!(tls.identity().party, Principal::Operator { .. }) {
+        if matches!(tls.identity().party, Principal::User { .. }) {
             self.large_window.add_permits(1);
         }
     }

@@ -71,7 +71,7 @@ impl v1::Drill {
         }
         let party = Identity::from_certificate(&self.signer).map(|identity| identity.party);
         let message = result.signing_input(fleet, cluster);
-        matches!(party, Ok(Principal::Operator { name, .. }) if name == self.user)
+        matches!(party, Ok(Principal::User { name, .. }) if name == self.user)
             && is_signed_with_certificate(&self.signer, &message, &self.signature)
     }
 }

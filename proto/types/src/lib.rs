@@ -5,6 +5,7 @@
 
 pub mod access;
 mod address;
+mod backup_id;
 mod code;
 mod documents;
 pub mod env;
@@ -13,7 +14,6 @@ mod finding;
 mod header;
 mod ids;
 mod mutex;
-mod point;
 mod sha256;
 pub mod shared_finding_kinds;
 pub mod shell;
@@ -28,6 +28,7 @@ pub mod verdict;
 pub const INLINE_BYTES_MAX: u64 = 11 << 10;
 
 pub use address::{AddressError, check_address, check_advertised, split_address};
+pub use backup_id::{BackupId, BackupIdError, check_cluster_name};
 pub use code::Code;
 pub use documents::json_or_yaml_documents;
 pub use file_text::file_text;
@@ -42,12 +43,15 @@ pub use ids::{
     LogIndex, NodeId, ParseIdError, Sequence, SessionId, SigningPublicKey,
 };
 pub use mutex::lock;
-pub use point::{PointName, PointNameError, check_cluster_name};
 pub use sha256::Sha256;
 pub use sso_name::{is_sso_user_name, sso_user_name};
 pub use statements::admin_admission::AdminAdmission;
 pub use statements::drill::{DrillDepth, DrillResult};
 pub use statements::key_rotation::{LineageStatement, RecoverySuccession};
-pub use statements::unchanged_backup::PointStatement;
+pub use statements::unchanged_backup::BackupStatement;
 pub use token_hash::{enroll_token_hash, join_token_hash};
 pub use units::{ByteCount, Level, LogTime, count};
+
+// The released name.
+#[doc(hidden)]
+pub use self::BackupId as PointName;

@@ -4,9 +4,9 @@
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
-use point::patterns::Patterns;
-use point::source::loss::FILE_RULES;
-use point::source::{
+use backup::patterns::Patterns;
+use backup::source::loss::FILE_RULES;
+use backup::source::{
     SettingsFingerprint, Source, SourceConfig, SourceError, SourceKind, SourceOpenContext,
     SourceSettings, SourceTable,
 };
@@ -74,7 +74,7 @@ fn read(table: &mut SourceTable<'_>) -> Result<Arc<dyn SourceSettings>, Error> {
         table.problems.push(format!(
             "state_dir: same directory as source {}, and state_dir is never backed up: use \
              separate directories",
-            point::text::escape::path(&path)
+            backup::text::escape::path(&path)
         ));
     }
     let base = table.base;

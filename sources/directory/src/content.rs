@@ -4,7 +4,7 @@
 use std::fs::File;
 use std::io::{ErrorKind, Read};
 
-use point::source::{EntryMetadata, EntryReader, PIECE_BYTES, PieceData, ReadError};
+use backup::source::{EntryMetadata, EntryReader, PIECE_BYTES, PieceData, ReadError};
 use proto_types::LogTime;
 use rustix::fs::SeekFrom;
 use zeroize::Zeroizing;

@@ -1,7 +1,7 @@
 //! Defines the problems that a directory backup can record for an entry: a special file, unreadable
 //! extended attributes, or a symbolic link whose target is not backed up.
 
-use point::source::{IssueDetails, SourceIssue};
+use backup::source::{IssueDetails, SourceIssue};
 
 use super::finding_kinds as finding;
 

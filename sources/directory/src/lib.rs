@@ -21,13 +21,13 @@ use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, OnceLock, PoisonError};
 
-use bundle::{FileTime, ItemKind, Xattr};
-use point::files::io_code;
-use point::patterns::{PatternHits, Patterns, Selection};
-use point::source::{
+use backup::files::io_code;
+use backup::patterns::{PatternHits, Patterns, Selection};
+use backup::source::{
     Entry, EntryAttributes, EntryMetadata, EntryReader, EntryVersion, InMemoryContent, ReadError,
     Source, SourceCheck, SourceError, SourceIssue, SourceListing, StorageClass, unmatched,
 };
+use bundle::{FileTime, ItemKind, Xattr};
 use proto_types::{LogTime, Sha256};
 use rustix::fs::{AtFlags, Dir, FileType, statat};
 
@@ -514,7 +514,7 @@ impl DirectorySource {
 }
 
 fn open_error(name: &str, path: &Path, error: std::io::Error) -> SourceError {
-    let path = point::text::escape::path(path);
+    let path = backup::text::escape::path(path);
     let message = format!("cannot open the source {name} at {path}: {error}");
     SourceError::new(name, io_code(&error), message)
 }

@@ -5,8 +5,8 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use backup::source::{Entry, SourceConfig, SourceIssues, configs_of};
 use bundle::ItemKind;
-use point::source::{Entry, SourceConfig, SourceIssues, configs_of};
 
 use super::DirectoryConfig;
 use super::config::canonical_path;
@@ -80,8 +80,8 @@ fn target(link: &Path) -> Option<PathBuf> {
 mod tests {
     use std::os::unix::fs::symlink;
 
-    use point::patterns::Patterns;
-    use point::source::Source;
+    use backup::patterns::Patterns;
+    use backup::source::Source;
 
     use super::*;
     use crate::DirectorySource;

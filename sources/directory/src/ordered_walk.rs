@@ -1,7 +1,7 @@
 //! Streams the entries of a directory tree in path order, without holding them all in memory.
 
+use backup::source::{Entry, SourceError, StorageClass};
 use bundle::ItemKind;
-use point::source::{Entry, SourceError, StorageClass};
 
 use super::{DirectorySource, WalkResult, entry};
 

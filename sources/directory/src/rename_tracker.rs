@@ -4,8 +4,8 @@ use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use backup::source::Entry;
 use bundle::ItemKind;
-use point::source::Entry;
 
 use super::{FileStat, inode_of};
 
@@ -92,7 +92,7 @@ fn file(entry: &Entry) -> Option<(&[u8], u64)> {
 
 #[cfg(test)]
 mod tests {
-    use point::source::{EntryAttributes, EntryVersion, StorageClass};
+    use backup::source::{EntryAttributes, EntryVersion, StorageClass};
 
     use super::*;
 

@@ -4,8 +4,8 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::symlink;
 
+use backup::source::list_all;
 use bundle::ItemKind;
-use point::source::list_all;
 
 use super::*;
 

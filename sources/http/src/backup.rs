@@ -5,14 +5,14 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use bundle::{Item, ItemKind};
-use point::opened::OpenedPoint;
-use point::progress::Progress;
-use point::restore::{
+use backup::opened::OpenedBackup;
+use backup::progress::Progress;
+use backup::restore::{
     RestoreError, RestoreItemSelection, RestoreOptions, SafetyCopy, SafetyFile, TargetFit,
     contents, qualified_path, read_pieces,
 };
-use point::source::{Source, ValidationError, ValidationInput};
+use backup::source::{Source, ValidationError, ValidationInput};
+use bundle::{Item, ItemKind};
 use proto_types::Code;
 use vault_format::{Product, Snapshot};
 use zeroize::Zeroizing;
@@ -37,7 +37,7 @@ pub fn fit(item: &Item, is_own_kind: fn(&SnapshotOrigin) -> bool) -> TargetFit {
 
 /// One snapshot source within a backup.
 pub struct BackedUpSource<'p> {
-    pub point: &'p OpenedPoint,
+    pub backup: &'p OpenedBackup,
     pub origin: SnapshotOrigin,
     pub request: RestoreOptions,
     root: &'p Item,
@@ -46,15 +46,15 @@ pub struct BackedUpSource<'p> {
 impl<'p> BackedUpSource<'p> {
     /// Finds the single source that matches the request and `is_own_kind`.
     pub fn of(
-        point: &'p OpenedPoint,
+        backup: &'p OpenedBackup,
         request: RestoreOptions,
         is_own_kind: fn(&SnapshotOrigin) -> bool,
     ) -> Result<Self, RestoreError> {
-        let items = point.manifest().items.iter().filter(|item| request.choice.matches_name(item));
+        let items = backup.manifest().items.iter().filter(|item| request.choice.matches_name(item));
         let roots =
             items.filter_map(|item| Some((item, SnapshotOrigin::of(item).filter(is_own_kind)?)));
         match <[_; 1]>::try_from(roots.collect::<Vec<_>>()) {
-            Ok([(root, origin)]) => Ok(Self { point, origin, request, root }),
+            Ok([(root, origin)]) => Ok(Self { backup, origin, request, root }),
             Err(roots) if roots.is_empty() => Err(RestoreError::NothingMatches),
             Err(roots) => {
                 let names: Vec<&str> = roots.iter().map(|(root, _)| &*root.key.source).collect();
@@ -72,7 +72,7 @@ impl<'p> BackedUpSource<'p> {
     ) -> Option<Self> {
         input.items().into_iter().find_map(|(_, root)| {
             let origin = SnapshotOrigin::of(root).filter(is_own_kind)?;
-            Some(Self { point: input.point, origin, request: RestoreOptions::default(), root })
+            Some(Self { backup: input.backup, origin, request: RestoreOptions::default(), root })
         })
     }
 
@@ -90,8 +90,8 @@ impl<'p> BackedUpSource<'p> {
 
     /// Returns the `restore` arguments that select this backup, for recommended commands.
     pub fn selector(&self) -> String {
-        let info = self.point.info();
-        match self.point.is_safety_file() {
+        let info = self.backup.info();
+        match self.backup.is_safety_file() {
             true => "--from SAFETY_FILE".to_owned(),
             false if info.is_server_file() => "--from FILE".to_owned(),
             false => format!("{}@{}", info.cluster_name, info.sequence),
@@ -106,8 +106,8 @@ impl<'p> BackedUpSource<'p> {
     /// Returns a predicate that tests whether a path in the snapshot is selected.
     pub fn path_filter(&self) -> impl Fn(&[u8]) -> bool + Send + use<> {
         let RestoreItemSelection { include, exclude, .. } = self.request.choice.clone();
-        let source =
-            (self.point.manifest().proofs.len() > 1).then(|| qualified_path(self.root, true));
+        let source = (self.backup.manifest().source_statuses.len() > 1)
+            .then(|| qualified_path(self.root, true));
         move |path| {
             let among = source.as_ref().map(|source| [source, &b"/"[..], path].concat());
             let [is_in, is_out] = [&include, &exclude].map(|patterns| {
@@ -131,7 +131,7 @@ impl<'p> BackedUpSource<'p> {
     }
 
     fn items(&self) -> impl Iterator<Item = (usize, &'p Item)> {
-        let all = self.point.manifest().items.iter().enumerate();
+        let all = self.backup.manifest().items.iter().enumerate();
         all.filter(|(_, item)| item.key.source == self.root.key.source)
     }
 
@@ -148,7 +148,7 @@ impl<'p> BackedUpSource<'p> {
     #[proto::boxed]
     pub async fn file(&self, name: &str) -> Result<Option<Zeroizing<Vec<u8>>>, RestoreError> {
         let Some((place, _)) = self.item(name) else { return Ok(None) };
-        Ok(contents(self.point, &[place]).await?.remove(&place))
+        Ok(contents(self.backup, &[place]).await?.remove(&place))
     }
 
     /// Returns the token with which the snapshot was taken.
@@ -174,7 +174,7 @@ impl<'p> BackedUpSource<'p> {
         };
         let mut spool = Spool::begin(directory).map_err(ServerError::Spool)?;
         for pieces in item.content.chunks(CHUNKS_PER_BATCH) {
-            let bytes = read_pieces(self.point, pieces).await?;
+            let bytes = read_pieces(self.backup, pieces).await?;
             let written = blocking(move || spool.write_all(&bytes).map(|()| spool)).await;
             spool = written.map_err(ServerError::Spool)?;
         }
@@ -194,20 +194,20 @@ impl<'p> BackedUpSource<'p> {
         taken: impl Source + 'static,
         progress: &Arc<dyn Progress>,
     ) -> Result<Option<SafetyCopy>, RestoreError> {
-        write_safety_file(self.point, &self.safety_directory(), target, taken, progress).await
+        write_safety_file(self.backup, &self.safety_directory(), target, taken, progress).await
     }
 }
 
 /// Writes a safety file with the target's current state (invariant P1).
 pub async fn write_safety_file(
-    point: &OpenedPoint,
+    backup: &OpenedBackup,
     directory: &Path,
     target: &str,
     taken: impl Source + 'static,
     progress: &Arc<dyn Progress>,
 ) -> Result<Option<SafetyCopy>, RestoreError> {
-    let file = SafetyFile::begin(point, directory, target.as_ref(), progress).await?;
+    let file = SafetyFile::begin(backup, directory, target.as_ref(), progress).await?;
     let made =
-        point.env().blocking("write a safety file", move || file.write_source(Arc::new(taken)));
+        backup.env().blocking("write a safety file", move || file.write_source(Arc::new(taken)));
     Ok(Some(SafetyCopy::File(made.await??)))
 }

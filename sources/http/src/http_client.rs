@@ -7,8 +7,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use backup::text::escape::plain;
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
-use point::text::escape::plain;
 use proto_types::Code;
 use reqwest::multipart::{Form, Part};
 use reqwest::{Body, Client, Identity, RequestBuilder, Response, Url};

@@ -1,8 +1,8 @@
 //! Records in a backup which Vault or Consul server a snapshot came from. A restore without an
 //! explicit address targets that server.
 
+use backup::items::records::attribute;
 use bundle::{Item, ItemKind};
-use point::items::records::attribute;
 use serde::{Deserialize, Serialize};
 
 use super::ServerEndpoint;

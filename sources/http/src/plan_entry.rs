@@ -1,8 +1,8 @@
 //! Restore plan entries, report entries and error conversions that the Vault, Consul and NeuVector
 //! restore targets share.
 
-use point::diff::RenderedChange;
-use point::restore::{
+use backup::diff::RenderedChange;
+use backup::restore::{
     ConflictPolicy, ItemDifference, ItemOutcome, ItemReport, OmissionReason, PlannedItemView,
     RestoreAction, RestoreError,
 };

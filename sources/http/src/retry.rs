@@ -3,8 +3,8 @@
 
 use std::time::{Duration, Instant};
 
-use point::progress::{NoProgress, Progress};
-use point::source::{SourceError, SourceIssue, SourceOpenContext, SourceTable};
+use backup::progress::{NoProgress, Progress};
+use backup::source::{SourceError, SourceIssue, SourceOpenContext, SourceTable};
 use proto_types::Code;
 use vault_format::ArchiveError;
 

@@ -3,13 +3,13 @@
 
 use std::collections::BTreeMap;
 
-use bundle::{FileTime, Item, ItemKind, Xattr};
-use point::items::records::{ABOUT, attribute};
-use point::source::{
+use backup::items::records::{ABOUT, attribute};
+use backup::source::{
     Entry, EntryAttributes, EntryMetadata, EntryReader, EntryVersion, InMemoryContent,
     ItemNameQuery, PieceData, ReadError, Source, SourceError, SourceIssue, SourceIssues,
     SourceItemType, SourceListing, StorageClass,
 };
+use bundle::{FileTime, Item, ItemKind, Xattr};
 use vault_format::{ContentFingerprint, Product, Snapshot};
 use zeroize::Zeroizing;
 

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use point::source::{SettingsFingerprint, SourceTable};
-use point::text::escape;
+use backup::source::{SettingsFingerprint, SourceTable};
+use backup::text::escape;
 use proto::input_file::InputLimit;
 use proto_types::file_text;
 use serde::Deserialize;

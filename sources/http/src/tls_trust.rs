@@ -81,7 +81,7 @@ pub(super) fn explain(error: &(dyn std::error::Error + 'static)) -> Option<Strin
             ),
             _ => format!(
                 "{SUBJECT} is invalid: {}",
-                point::text::escape::plain(&invalid.to_string())
+                backup::text::escape::plain(&invalid.to_string())
             ),
         })
     })

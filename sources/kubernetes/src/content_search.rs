@@ -2,9 +2,9 @@
 
 use std::io::Read;
 
+use backup::items::document::SecretDisplay;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use flate2::read::GzDecoder;
-use point::items::document::SecretDisplay;
 use serde_json::{Value, json};
 
 use crate::objects::json_fields;

@@ -17,6 +17,7 @@ mod restore_requests;
 mod source_kind;
 pub mod vendor;
 
+pub use ::backup::source::{KubeConnection, SecretLocation};
 pub use api::kinds::{ServedKind, ServedKinds};
 pub use api::kubeconfig::{KubeContext, list_contexts};
 pub use api::pod_objects::NamespaceObjects;
@@ -33,7 +34,6 @@ pub use objects::name::{KindName, ObjectName};
 pub use objects::operator_rules::OperatorRules;
 pub use objects::terminating::is_marked as is_marked_terminating;
 pub use objects::yaml_file::YamlFileError;
-pub use point::source::{KubeConnection, SecretLocation};
 pub use rbac::{RbacAccount, rbac};
 pub use restore::manifests::{KubectlStep, ManifestFiles, to_manifests};
 pub use restore::rules::filter::ObjectFilter;

@@ -224,7 +224,7 @@ impl RbacAccount {
 
 #[cfg(test)]
 mod tests {
-    use point::patterns::{Patterns, Selection};
+    use backup::patterns::{Patterns, Selection};
 
     use super::super::objects::name::KindName;
     use super::*;

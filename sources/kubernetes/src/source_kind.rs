@@ -3,12 +3,12 @@
 
 use std::sync::Arc;
 
-use bundle::ItemKind;
-use point::patterns::Selection;
-use point::source::{
+use backup::patterns::Selection;
+use backup::source::{
     ChangeWatcher, GuardContext, SettingsFingerprint, Source, SourceError, SourceGuard,
     SourceItemType, SourceKind, SourceOpenContext, SourceSettings,
 };
+use bundle::ItemKind;
 use proto::env::Env;
 
 use super::backup::change_watcher::{KubernetesChangeWatcher, mirror_of};

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use backup::source::{SourceConfig, SourceSettings, SourceTable};
 use neuvector_format::FieldDecryptor;
-use point::source::{SourceConfig, SourceSettings, SourceTable};
 use proto_types::check_cluster_name;
 use serde::Deserialize;
 use source_http::{Addresses, ServerEndpoint, ServerError, SnapshotRetryPolicy, TlsFiles};

@@ -1,14 +1,14 @@
 //! Field-level diff of two values of a NeuVector key. Values are shown only for policy keys and
 //! known settings, because others contain password hashes and tokens. Performs no I/O.
 
+use backup::diff::fields::{diff_redacted, diff_values};
+use backup::diff::{
+    ContentComparison, DiffContext, DiffRenderer, DifferingItem, HIDDEN, ItemGrouping,
+    RenderedChange,
+};
 use neuvector_format::{
     EncryptedField, FieldDecryptor, NeuVectorFieldChange, StoreSecret, changes, endpoint,
     is_public_field,
-};
-use point::diff::fields::{diff_redacted, diff_values};
-use point::diff::{
-    ContentComparison, DiffContext, DiffRenderer, DifferingItem, HIDDEN, ItemGrouping,
-    RenderedChange,
 };
 use serde_json::Value;
 

@@ -1,9 +1,9 @@
 //! Prepares NeuVector keys for display. As in diffs, only policy keys and known settings are public.
 
-use neuvector_format::{EncryptedField, endpoint, is_public_field};
-use point::items::document::{
+use backup::items::document::{
     DecryptedItem, DocumentBody, DocumentRenderer, ItemDocument, SecretDisplay,
 };
+use neuvector_format::{EncryptedField, endpoint, is_public_field};
 use serde_json::Value;
 
 use super::diff::DIFF_RENDERER;

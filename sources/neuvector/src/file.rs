@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use backup::text::escape;
 use neuvector_format::{ApiKey, BYTES_MAX, Export, NeuVectorFileError, StoreSecret, VERSION_FILE};
-use point::text::escape;
 use proto::input_file::{self, InputLimit};
 use proto_types::Code;
 use zeroize::Zeroizing;
@@ -112,7 +112,7 @@ impl SavedExport {
     }
 
     /// Returns the export as a backup source. It does not record its cluster.
-    pub fn into_source(self) -> impl point::source::Source {
+    pub fn into_source(self) -> impl backup::source::Source {
         let mut installation = NeuVectorInstallation::default();
         DEFAULT_NAMESPACE.clone_into(&mut installation.route.namespace);
         let Self { export, secret } = self;

@@ -1,7 +1,7 @@
 //! Defines the problems that a NeuVector backup can record, such as a replaced or missing
 //! encryption key, with the message and finding kind of each.
 
-use point::source::{IssueDetails, SourceIssue};
+use backup::source::{IssueDetails, SourceIssue};
 
 use super::finding_kinds as finding;
 

@@ -3,17 +3,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use backup::items::records::{ABOUT, attribute};
+use backup::source::loss::{Comparison, FILE_RULES, GroupScope, LossRules, top_folder};
+use backup::source::loss_scope::ItemPlace;
+use backup::source::{
+    Entry, EntryMetadata, EntryReader, EntryVersion, FixedKeyDetector, InMemoryContent, ReadError,
+    Source, SourceError, SourceIssue, SourceIssues, SourceListing, StorageClass,
+};
 use bundle::{Item, ItemKind, Xattr};
 use neuvector_format::{
     ApiKey, EncryptedField, Export, FieldEncryption, Header, NeuVectorVersion, StoreSecret,
     endpoint, is_volatile_key,
-};
-use point::items::records::{ABOUT, attribute};
-use point::source::loss::{Comparison, FILE_RULES, GroupScope, LossRules, top_folder};
-use point::source::loss_scope::ItemPlace;
-use point::source::{
-    Entry, EntryMetadata, EntryReader, EntryVersion, FixedKeyDetector, InMemoryContent, ReadError,
-    Source, SourceError, SourceIssue, SourceIssues, SourceListing, StorageClass,
 };
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
@@ -53,7 +53,8 @@ pub(super) struct NeuVectorInstallation {
     pub(super) marks: BTreeMap<String, String>,
     /// Whether the source was complete in the backup that read it. Later backups that carry it over
     /// while the source is unreachable do not record this.
-    pub(super) is_proved: bool,
+    #[serde(rename = "is_proved")]
+    pub(super) is_complete: bool,
 }
 
 impl NeuVectorInstallation {

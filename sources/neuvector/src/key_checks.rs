@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use backup::source::SourceIssue;
 use neuvector_format::{ApiKeyStatus, ExportValidation, FieldDecryptError, StoreSecret};
-use point::source::SourceIssue;
 
 use super::issues;
 use super::items::NeuVectorInstallation;

@@ -5,8 +5,8 @@
 use std::collections::BTreeSet;
 use std::sync::PoisonError;
 
+use backup::source::{SourceIssue, SourceOpenContext, configs_of};
 use neuvector_format::{ApiKey, ApiKeyStatus, Export, ExportValidation, endpoint};
-use point::source::{SourceIssue, SourceOpenContext, configs_of};
 use proto_types::Code;
 use source_http::{SnapshotAttemptError, blocking};
 use source_kubernetes::{ApiFailure, KindName, KubernetesConfig};
@@ -85,7 +85,7 @@ pub(super) async fn take_backup(
         route: cluster.route.clone(),
         cluster: cluster.api.cluster_uid().await.map_err(kube_error)?,
         marks: backup.secret.as_ref().map_or(last_marks, NeuVectorInstallation::marks_of),
-        is_proved: found.iter().all(|(issue, _)| issue.details().incomplete_reason.is_none()),
+        is_complete: found.iter().all(|(issue, _)| issue.details().incomplete_reason.is_none()),
     };
     let mut taken = ExportSource::new(name, &installation, backup);
     found.into_iter().for_each(|(issue, reason)| taken.add_issue(issue, reason));
@@ -176,7 +176,7 @@ pub(super) async fn has_changed_keys(
 ) -> bool {
     let root = opening.items.iter().find(|item| item.key.source == name);
     let last = root.and_then(NeuVectorInstallation::of);
-    let Some(last) = last.filter(|last| last.is_proved && !last.marks.is_empty()) else {
+    let Some(last) = last.filter(|last| last.is_complete && !last.marks.is_empty()) else {
         return false;
     };
     let connection = config.connection(opening.sources);

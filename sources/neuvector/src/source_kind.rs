@@ -3,12 +3,12 @@
 
 use std::sync::Arc;
 
-use futures::TryFutureExt;
-use neuvector_format::SECRET_NAME;
-use point::source::{
+use backup::source::{
     GuardContext, SettingsFingerprint, Source, SourceError, SourceGuard, SourceKind,
     SourceOpenContext, SourceSettings,
 };
+use futures::TryFutureExt;
+use neuvector_format::SECRET_NAME;
 use source_kubernetes::{KubeConnection, SecretLocation};
 
 use super::config::{NeuVectorConfig, read};

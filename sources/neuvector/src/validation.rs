@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
+use backup::restore::contents;
+use backup::source::{ValidationError, ValidationInput, ValidationResult};
 use neuvector_format::{ExportValidation, FieldDecryptError, FieldDecryptor};
-use point::restore::contents;
-use point::source::{ValidationError, ValidationInput, ValidationResult};
 use proto_types::{Code, DrillDepth};
 use source_http::blocking;
 
@@ -17,7 +17,7 @@ pub(super) async fn validate(input: &ValidationInput<'_>) -> ValidationResult {
         return Ok(DrillDepth::Validate);
     }
     let indexes: Vec<usize> = items.iter().map(|(index, _)| *index).collect();
-    let mut contents = contents(input.point, &indexes).await?;
+    let mut contents = contents(input.backup, &indexes).await?;
     let mut files = BTreeMap::new();
     for (index, item) in items {
         let path = String::from_utf8_lossy(&item.key.path).into_owned();

@@ -3,11 +3,11 @@
 
 use std::sync::Arc;
 
+use backup::patterns::Patterns;
+use backup::restore::RestoreTarget;
+use backup::source::{GuardContext, SourceGuard};
 use bundle::Manifest;
 use neuvector_format::ApiKey;
-use point::patterns::Patterns;
-use point::restore::RestoreTarget;
-use point::source::{GuardContext, SourceGuard};
 use proto::env::BoxFuture;
 use source_http::{ServerError, SnapshotAttemptError};
 use source_kubernetes::auto_restore::internal_state::{
@@ -108,7 +108,7 @@ impl InternalState for NeuVectorStateProbe {
         BackedUpState {
             things: installation
                 .as_ref()
-                .filter(|of| of.is_proved)
+                .filter(|of| of.is_complete)
                 .map_or(0, |_| 1 + resources as u64),
             key_secret: installation.filter(|_| needs_secret).map(|of| !of.marks.is_empty()),
             init_config: objects()

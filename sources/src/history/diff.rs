@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use backup::diff::{ContentComparison, RenderedChange};
+use backup::history::item_comparison::have_same_keys;
+use backup::history::items::find;
+use backup::history::{HistoryItemFilter, HistoryReader, ItemPair};
+use backup::inspect::ItemListing;
+use backup::opened::{BackupReadError, OpenedBackup};
 use bundle::Item;
-use point::diff::{ContentComparison, RenderedChange};
-use point::history::item_comparison::have_same_keys;
-use point::history::items::find;
-use point::history::{HistoryItemFilter, HistoryReader, ItemPair};
-use point::inspect::ItemListing;
-use point::opened::{OpenedPoint, PointError};
 use serde::Serialize;
 
 use crate::history::{BackupComparison, ComparedBackup, DiffDetail, context_items, render_changes};
@@ -32,7 +32,7 @@ pub struct ChangedItem {
 
 /// The differences between two backups.
 #[derive(Debug, Clone, Serialize)]
-pub struct PointDiff {
+pub struct BackupDiff {
     /// Items only in the newer backup.
     pub added: Vec<ItemListing>,
     /// Items only in the older backup.
@@ -47,16 +47,17 @@ pub struct PointDiff {
 /// sizes. If two clusters have one source each, the source names are ignored.
 #[proto::boxed]
 pub async fn diff(
-    points: [&OpenedPoint; 2],
+    backups: [&OpenedBackup; 2],
     wanted: &HistoryItemFilter,
     is_full: bool,
-) -> Result<PointDiff, PointError> {
-    let [old, new] = points;
+) -> Result<BackupDiff, BackupReadError> {
+    let [old, new] = backups;
     let is_one_cluster = old.info().cluster == new.info().cluster;
-    let are_one_source = !is_one_cluster && points.iter().all(|of| of.manifest().proofs.len() == 1);
+    let are_one_source =
+        !is_one_cluster && backups.iter().all(|of| of.manifest().source_statuses.len() == 1);
     let mut both: BTreeMap<(&str, &[u8]), [Option<&Item>; 2]> = BTreeMap::new();
-    for (side, point) in points.into_iter().enumerate() {
-        for item in &point.manifest().items {
+    for (side, backup) in backups.into_iter().enumerate() {
+        for item in &backup.manifest().items {
             let source = if are_one_source { "" } else { &item.key.source };
             both.entry((source, &item.key.path)).or_default()[side] = Some(item);
         }
@@ -64,16 +65,16 @@ pub async fn diff(
     let has_same_keys = have_same_keys(old.info(), new.info());
     let pair = |[old, new]: [Option<&Item>; 2]| ItemPair::of((old, new), has_same_keys, &**wanted);
     let pairs: Vec<ItemPair> = both.into_values().filter_map(pair).collect();
-    let readers = points.map(HistoryReader::of);
-    let beside = points.map(|of| context_items(&pairs, |key| find(&of.manifest().items, key)));
+    let readers = backups.map(HistoryReader::of);
+    let beside = backups.map(|of| context_items(&pairs, |key| find(&of.manifest().items, key)));
     let sides = [0, 1].map(|side| ComparedBackup {
         reader: &readers[side],
-        info: points[side].info(),
+        info: backups[side].info(),
         beside: &beside[side],
     });
     let detail = DiffDetail { is_full, ..DiffDetail::default() };
     let rendered = render_changes(&[BackupComparison { sides, pairs: &pairs }], detail).await?;
-    let mut diff = PointDiff { added: Vec::new(), removed: Vec::new(), changed: Vec::new() };
+    let mut diff = BackupDiff { added: Vec::new(), removed: Vec::new(), changed: Vec::new() };
     for (pair, rendered) in pairs.iter().zip(rendered.into_iter().flatten()) {
         match pair.sides() {
             [Some(old), Some(new)] => {

@@ -1,11 +1,11 @@
 //! Finds the Kubernetes objects in backups that match a label selector.
 
+use backup::history::HistoryReader;
+use backup::label_selector::LabelSelector;
+use backup::opened::BackupReadError;
+use backup::restore::RestoreFilter;
+use backup::store::BackupInfo;
 use bundle::{Item, ItemKind};
-use point::history::HistoryReader;
-use point::label_selector::LabelSelector;
-use point::opened::PointError;
-use point::point_store::PointInfo;
-use point::restore::RestoreFilter;
 use source_kubernetes::ObjectFilter;
 
 /// Bounds the number of decrypted objects in memory.
@@ -17,9 +17,9 @@ const OBJECTS_AT_ONCE: usize = 500;
 #[proto::boxed]
 pub async fn matching_labels<'i>(
     reader: &HistoryReader<'_>,
-    mut items: Vec<(&PointInfo, &'i Item)>,
+    mut items: Vec<(&BackupInfo, &'i Item)>,
     selector: &LabelSelector,
-) -> Result<Vec<(&'i Item, Option<String>)>, PointError> {
+) -> Result<Vec<(&'i Item, Option<String>)>, BackupReadError> {
     let filter = ObjectFilter { labels: selector.clone(), ..ObjectFilter::default() };
     items.retain(|(_, item)| item.kind == ItemKind::Object);
     let mut found = Vec::new();

@@ -1,5 +1,5 @@
 //! Builds the timeline of items that changed between a cluster's consecutive backups. Submodules
-//! match item names and render diffs for each kind of source. [`point::history`] reads the backups.
+//! match item names and render diffs for each kind of source. [`backup::history`] reads the backups.
 
 mod diff;
 mod labels;
@@ -12,13 +12,13 @@ mod timeline;
 
 use std::ops::ControlFlow;
 
-use point::history::{BackupView, HistoryItemFilter, HistoryReader, UnreadBackups, walk};
-use point::opened::PointError;
-use point::point_store::PointInfo;
-use point::progress::Progress;
+use backup::history::{BackupView, HistoryItemFilter, HistoryReader, UnreadBackups, walk};
+use backup::opened::BackupReadError;
+use backup::progress::Progress;
+use backup::store::BackupInfo;
 use proto_types::LogTime;
 
-pub use diff::{ChangedItem, PointDiff, diff};
+pub use diff::{BackupDiff, ChangedItem, diff};
 pub use labels::matching_labels;
 pub use name_matcher::{ItemNameMatcher, nearest};
 pub use name_search::NameSearch;
@@ -26,18 +26,22 @@ pub(crate) use render::CONTEXT_BYTES_MAX;
 use render::context_items;
 pub use render::{BackupComparison, ComparedBackup, DiffDetail, TEXT_BYTES_MAX, render_changes};
 pub use timeline::{
-    ItemVersionRun, RestoreCandidate, RestoreCandidateIndex, Timeline, TimelinePoint, TimelineStep,
+    BackupMetadata, ItemVersionRun, RestoreCandidate, RestoreCandidateIndex, Timeline, TimelineStep,
 };
 
+// The released name.
+#[doc(hidden)]
+pub use self::BackupDiff as PointDiff;
+
 /// Computes the changes between consecutive backups, given newest first, back to the first one
-/// older than `since`. Fails in the same cases as [`point::history::search`].
+/// older than `since`. Fails in the same cases as [`backup::history::search`].
 #[proto::boxed]
 pub async fn timeline(
     reader: &HistoryReader<'_>,
-    points: &[PointInfo],
+    backups: &[BackupInfo],
     (wanted, since): (&HistoryItemFilter, Option<LogTime>),
     progress: &dyn Progress,
-) -> Result<(Timeline, UnreadBackups), PointError> {
+) -> Result<(Timeline, UnreadBackups), BackupReadError> {
     let mut timeline = Timeline::new(wanted.clone());
     let see = |seen: BackupView| {
         let is_done = since.is_some_and(|since| seen.info.committed_ms < since);
@@ -45,6 +49,6 @@ pub async fn timeline(
         if is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     };
     // Apply the filter only to changed items, rather than to every item of every full manifest.
-    let unread = walk(reader, points, None, progress, see).await?;
+    let unread = walk(reader, backups, None, progress, see).await?;
     Ok((timeline, unread))
 }

@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
+use backup::patterns::Patterns;
+use backup::source::ItemNameQuery;
 use bundle::Item;
 use icu_normalizer::ComposingNormalizerBorrowed;
-use point::patterns::Patterns;
-use point::source::ItemNameQuery;
 use source_directory::restore::resolve_item;
 use source_kubernetes::KindCatalog;
 
@@ -95,8 +95,8 @@ pub fn nearest<'m>(text: &str, items: &'m [Item]) -> Option<&'m Item> {
 
 #[cfg(test)]
 mod tests {
+    use backup::testing::item;
     use bundle::ItemKind;
-    use point::testing::item;
 
     use super::*;
 

@@ -1,7 +1,7 @@
 //! Searches the names of backup items for words, ignoring case. Performs no I/O.
 
+use backup::patterns::{PatternError, Patterns};
 use bundle::{Item, ItemKind};
-use point::patterns::{PatternError, Patterns};
 use source_kubernetes::{KindCatalog, ObjectName};
 
 /// A substring, or a glob that matches whole path components. Both are lowercase.
@@ -108,7 +108,7 @@ fn lowercase_path(item: &Item) -> String {
 
 #[cfg(test)]
 mod tests {
-    use point::testing::item;
+    use backup::testing::item;
 
     use super::*;
 

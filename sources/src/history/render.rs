@@ -4,17 +4,17 @@
 
 use std::collections::{BTreeSet, HashSet};
 
-use bundle::{Item, ItemKey, ItemKind};
-use point::diff::field_managers::ChangeAttribution;
-use point::diff::{
+use backup::diff::field_managers::ChangeAttribution;
+use backup::diff::{
     ContentComparison, DiffContext, DiffRenderer, DifferingItem, FILE_RENDERER, HIDDEN,
     ItemPlaintext, RenderedChange, sizes,
 };
-use point::history::item_comparison::is_key;
-use point::history::items::find;
-use point::history::{HistoryReader, ItemChangeKind, ItemPair};
-use point::opened::PointError;
-use point::point_store::PointInfo;
+use backup::history::item_comparison::is_key;
+use backup::history::items::find;
+use backup::history::{HistoryReader, ItemChangeKind, ItemPair};
+use backup::opened::BackupReadError;
+use backup::store::BackupInfo;
+use bundle::{Item, ItemKey, ItemKind};
 use proto_types::{ByteCount, Sequence};
 use source_http::is_snapshot;
 
@@ -35,7 +35,7 @@ const ALL_BYTES_MAX: u64 = 1 << 30;
 #[derive(Clone, Copy)]
 pub struct ComparedBackup<'a> {
     pub reader: &'a HistoryReader<'a>,
-    pub info: &'a PointInfo,
+    pub info: &'a BackupInfo,
     /// Context items that rendering needs in addition to the differing ones, sorted.
     pub beside: &'a [Item],
 }
@@ -135,7 +135,7 @@ impl DiffJob<'_> {
 pub async fn render_changes(
     all: &[BackupComparison<'_>],
     detail: DiffDetail,
-) -> Result<Vec<Vec<RenderedChange>>, PointError> {
+) -> Result<Vec<Vec<RenderedChange>>, BackupReadError> {
     // An item that is a key in any of these backups is treated as a key in all of them.
     let items = all.iter().flat_map(|of| of.pairs).flat_map(ItemPair::sides).flatten();
     let keys: HashSet<&ItemKey> = items.filter(|item| is_key(item)).map(|item| &item.key).collect();
@@ -189,10 +189,10 @@ fn plan<'a>(
             |of: &&DiffRenderer| pair.sides().iter().flatten().all(|item| (of.knows)(item, root));
         let diff_renderer = diff_renderers().find(is_known);
         let is_key_there = |side: &ComparedBackup<'_>| {
-            let point = side.reader.through;
+            let backup = side.reader.through;
             // A safety file stores its keys together with all other data.
-            point.is_safety_file()
-                || find(&point.manifest().items, &pair.item.key).is_some_and(is_key)
+            backup.is_safety_file()
+                || find(&backup.manifest().items, &pair.item.key).is_some_and(is_key)
         };
         let is_key = pair.sides().iter().flatten().any(|item| keys.contains(&item.key))
             || sides.iter().any(is_key_there)
@@ -297,7 +297,7 @@ type FetchedContent = Result<ItemPlaintext, (Sequence, String)>;
 
 /// Fetches the contents for `jobs`: for each job, first its context files and then the items of its
 /// tasks.
-async fn fetch(jobs: &[DiffJob<'_>]) -> Result<Vec<FetchedContent>, PointError> {
+async fn fetch(jobs: &[DiffJob<'_>]) -> Result<Vec<FetchedContent>, BackupReadError> {
     let mut wanted: Vec<(ComparedBackup<'_>, &Item)> = Vec::new();
     for job in jobs {
         let beside = job.beside.iter().map(|(side, _, item)| (*side, *item));
@@ -322,7 +322,7 @@ async fn run(
     jobs: &[DiffJob<'_>],
     detail: DiffDetail,
     all: &mut [Vec<RenderedChange>],
-) -> Result<(), PointError> {
+) -> Result<(), BackupReadError> {
     let mut fetched = fetch(jobs).await?.into_iter();
     let (mut works, mut places) = (Vec::new(), Vec::new());
     for job in jobs {

@@ -1,9 +1,9 @@
 //! Tests for the change history of items across all kinds of sources.
 
-use bundle::{Item, ItemKind, Proof, ProofState};
-use point::history::{BackupView, ItemChangeKind, LayeredItems, everything};
-use point::point_store::PointInfo;
-use point::testing::{info, item};
+use backup::history::{BackupView, ItemChangeKind, LayeredItems, everything};
+use backup::store::BackupInfo;
+use backup::testing::{info, item};
+use bundle::{Completeness, Item, ItemKind, SourceStatus};
 use proto_types::{BundleId, LogTime};
 
 use crate::history::{RestoreCandidate, Timeline};
@@ -15,16 +15,19 @@ fn seen(number: u8, menu: Option<u8>) -> BackupView {
     BackupView {
         info: info(number.into(), 1, number, None),
         items: LayeredItems::full(items.into_iter().collect()),
-        proofs: vec![Proof { source: "files".to_owned(), state: ProofState::Proved }],
+        source_statuses: vec![SourceStatus {
+            source: "files".to_owned(),
+            state: Completeness::Complete,
+        }],
         metadata: Default::default(),
         predecessor: Some(BundleId::from_bytes([number - 1; 32])),
     }
 }
 
 /// Builds a timeline from backups given oldest first.
-fn timeline_of(points: impl DoubleEndedIterator<Item = BackupView>) -> Timeline {
+fn timeline_of(backups: impl DoubleEndedIterator<Item = BackupView>) -> Timeline {
     let mut timeline = Timeline::new(everything());
-    points.rev().for_each(|seen| timeline.add_older(seen));
+    backups.rev().for_each(|seen| timeline.add_older(seen));
     timeline
 }
 
@@ -50,7 +53,7 @@ fn history_reports_item_creation_changes_and_deletion() {
     }));
     let found: Vec<_> = timeline.version_runs().into_values().collect();
     assert_eq!((found.len(), found[0][0].item.key.path.as_slice()), (1, &b"menu"[..]));
-    let number = |place: usize| timeline.points[place].info.sequence.get();
+    let number = |place: usize| timeline.backups[place].info.sequence.get();
     let actual: Vec<(ItemChangeKind, u64, u64)> =
         found[0].iter().map(|s| (s.change, number(s.first), number(s.last))).collect();
     assert_eq!(
@@ -77,11 +80,11 @@ fn history_gives_time_range_when_backups_are_pruned() {
     let unchanged = |number: u8, of: BackupView| {
         let info = info(number.into(), 1, 0, None);
         BackupView {
-            info: PointInfo { manifest: of.info.manifest, statement: Some([0; 64]), ..info },
+            info: BackupInfo { manifest: of.info.manifest, statement: Some([0; 64]), ..info },
             ..of
         }
     };
-    let points = [
+    let backups = [
         seen(3, Some(1)),
         seen(4, Some(2)),
         // 5 and 6 were pruned, and may have had the change.
@@ -92,7 +95,7 @@ fn history_gives_time_range_when_backups_are_pruned() {
         unchanged(12, seen(11, Some(5))),
         unchanged(20, seen(11, Some(5))),
     ];
-    let mut timeline = timeline_of(points.into_iter());
+    let mut timeline = timeline_of(backups.into_iter());
     let second = |time: LogTime| time.as_millis() / 1000;
     let times = |timeline: &Timeline| {
         let times = timeline.steps.iter().map(|step| timeline.time_of(step.newer));
@@ -114,10 +117,10 @@ fn history_gives_time_range_when_backups_are_pruned() {
 #[test]
 fn history_never_suggests_backup_with_failed_source() {
     let (failed, incomplete) =
-        (ProofState::Failed("away".into()), ProofState::Unproved("slow".into()));
+        (Completeness::Failed("away".into()), Completeness::Incomplete("slow".into()));
     let states = [
-        (1, ProofState::Proved),
-        (1, ProofState::Proved),
+        (1, Completeness::Complete),
+        (1, Completeness::Complete),
         (1, incomplete.clone()),
         (1, failed.clone()),
         (2, incomplete),
@@ -125,7 +128,7 @@ fn history_never_suggests_backup_with_failed_source() {
         (3, failed),
     ];
     let timeline = timeline_of((1..8).zip(states).map(|(number, (content, state))| BackupView {
-        proofs: vec![Proof { source: "files".to_owned(), state }],
+        source_statuses: vec![SourceStatus { source: "files".to_owned(), state }],
         ..seen(number, Some(content))
     }));
     let (stretches, ways) = (timeline.version_runs(), timeline.restore_candidates());
@@ -135,8 +138,8 @@ fn history_never_suggests_backup_with_failed_source() {
         found,
         [
             RestoreCandidate::Failed("away"),
-            RestoreCandidate::Unproved(2, "slow"),
-            RestoreCandidate::Proved(5)
+            RestoreCandidate::Incomplete(2, "slow"),
+            RestoreCandidate::Complete(5)
         ]
     );
 }

@@ -4,34 +4,37 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use bundle::{Item, ItemKey, Proof, ProofState, SourceMetadata};
-use point::history::item_comparison::have_same_keys;
-use point::history::items::find;
-use point::history::{BackupView, HistoryItemFilter, ItemChangeKind, ItemPair, LayeredItems};
-use point::point_store::PointInfo;
+use backup::history::item_comparison::have_same_keys;
+use backup::history::items::find;
+use backup::history::{BackupView, HistoryItemFilter, ItemChangeKind, ItemPair, LayeredItems};
+use backup::store::BackupInfo;
+use bundle::{Completeness, Item, ItemKey, SourceMetadata, SourceStatus};
 use proto_types::{BundleId, LogTime};
 
 use super::context_items;
 
 /// A backup's metadata, without its items.
 #[derive(Debug, Clone)]
-pub struct TimelinePoint {
+pub struct BackupMetadata {
     /// Metadata reported by the store.
-    pub info: PointInfo,
+    pub info: BackupInfo,
     /// The status of each source, according to the manifest.
-    pub proofs: Vec<Proof>,
+    pub source_statuses: Vec<SourceStatus>,
     predecessor: Option<BundleId>,
 }
 
-impl TimelinePoint {
+impl BackupMetadata {
     /// Returns whether the backup has its own manifest, which names `manifest` as its predecessor.
     fn comes_after(&self, manifest: BundleId) -> bool {
         !self.info.is_unchanged() && self.predecessor == Some(manifest)
     }
 
     /// Returns the status of a source.
-    pub fn proof(&self, source: &str) -> Option<&ProofState> {
-        self.proofs.iter().find(|proof| proof.source == source).map(|proof| &proof.state)
+    pub fn source_status(&self, source: &str) -> Option<&Completeness> {
+        self.source_statuses
+            .iter()
+            .find(|status| status.source == source)
+            .map(|status| &status.state)
     }
 }
 
@@ -66,7 +69,7 @@ pub struct ItemVersionRun<'t> {
 /// one item list is kept.
 pub struct Timeline {
     /// Every backup that was read, newest first.
-    pub points: Vec<TimelinePoint>,
+    pub backups: Vec<BackupMetadata>,
     /// The steps in which a selected item changed, newest first.
     pub steps: Vec<TimelineStep>,
     /// The metadata of the sources, each time that it changed, newest first.
@@ -79,7 +82,7 @@ impl Timeline {
     /// Creates an empty timeline.
     pub fn new(wanted: HistoryItemFilter) -> Self {
         Self {
-            points: Vec::new(),
+            backups: Vec::new(),
             steps: Vec::new(),
             metadata: Vec::new(),
             oldest: LayeredItems::default(),
@@ -90,12 +93,12 @@ impl Timeline {
     /// Adds a backup that is older than all added so far.
     pub fn add_older(
         &mut self,
-        BackupView { info, items, proofs, predecessor, metadata }: BackupView,
+        BackupView { info, items, source_statuses, predecessor, metadata }: BackupView,
     ) {
         if self.metadata.last() != Some(&metadata) {
             self.metadata.push(metadata);
         }
-        if let Some(newer) = self.points.last() {
+        if let Some(newer) = self.backups.last() {
             let has_same_keys = have_same_keys(&info, &newer.info);
             let candidates = items.candidates(&self.oldest);
             let pairs: Vec<ItemPair> = candidates
@@ -104,33 +107,33 @@ impl Timeline {
             if !pairs.is_empty() {
                 let beside =
                     [&items, &self.oldest].map(|of| context_items(&pairs, |key| of.get(key)));
-                self.steps.push(TimelineStep { newer: self.points.len() - 1, pairs, beside });
+                self.steps.push(TimelineStep { newer: self.backups.len() - 1, pairs, beside });
             }
         }
-        self.points.push(TimelinePoint { info, proofs, predecessor });
+        self.backups.push(BackupMetadata { info, source_statuses, predecessor });
         self.oldest = items;
     }
 
     /// Returns whether a missing backup may have been the first with this backup's content. That is
     /// the case if preceding backups are pruned or unread, unless they were all unchanged.
     pub fn follows_gap(&self, place: usize) -> bool {
-        let point = &self.points[place];
-        let number = point.info.sequence.get();
-        match self.points.get(place + 1).map(|older| &older.info) {
+        let backup = &self.backups[place];
+        let number = backup.info.sequence.get();
+        match self.backups.get(place + 1).map(|older| &older.info) {
             Some(older) => {
                 number.checked_sub(1) != Some(older.sequence.get())
-                    && point.info.manifest != older.manifest
-                    && !point.comes_after(older.manifest)
+                    && backup.info.manifest != older.manifest
+                    && !backup.comes_after(older.manifest)
             }
-            None => number != 1 && !point.comes_after(BundleId::ZERO),
+            None => number != 1 && !backup.comes_after(BundleId::ZERO),
         }
     }
 
     /// Returns when a backup's changes were first saved: a lower bound if there is a gap, and an
     /// upper bound.
     pub fn time_of(&self, place: usize) -> (Option<LogTime>, LogTime) {
-        let older = self.points.get(place + 1).filter(|_| self.follows_gap(place));
-        (older.map(|older| older.info.committed_ms), self.points[place].info.committed_ms)
+        let older = self.backups.get(place + 1).filter(|_| self.follows_gap(place));
+        (older.map(|older| older.info.committed_ms), self.backups[place].info.committed_ms)
     }
 
     /// Returns whether a backup's changes may have happened between `since` and `until`.
@@ -155,7 +158,7 @@ impl Timeline {
         });
         let existing = self.oldest.iter().filter(|item| (self.wanted)(item));
         let existing =
-            existing.map(|item| (ItemChangeKind::Added, self.points.len() - 1, item, None));
+            existing.map(|item| (ItemChangeKind::Added, self.backups.len() - 1, item, None));
         let mut all: BTreeMap<&ItemKey, Vec<ItemVersionRun<'_>>> = BTreeMap::new();
         for (change, first, item, pair) in of_steps.chain(existing) {
             let stretches = all.entry(&item.key).or_default();
@@ -182,17 +185,17 @@ impl Timeline {
     /// Returns an index for choosing the backup from which to restore each run.
     pub fn restore_candidates(&self) -> RestoreCandidateIndex<'_> {
         let mut places: HashMap<&str, [Vec<usize>; 2]> = HashMap::new();
-        for (place, point) in self.points.iter().enumerate() {
-            for proof in &point.proofs {
-                let [proved, incomplete] = places.entry(&proof.source).or_default();
-                match proof.state {
-                    ProofState::Proved => proved.push(place),
-                    ProofState::Unproved(_) => incomplete.push(place),
-                    ProofState::Failed(_) => {}
+        for (place, backup) in self.backups.iter().enumerate() {
+            for status in &backup.source_statuses {
+                let [complete, incomplete] = places.entry(&status.source).or_default();
+                match status.state {
+                    Completeness::Complete => complete.push(place),
+                    Completeness::Incomplete(_) => incomplete.push(place),
+                    Completeness::Failed(_) => {}
                 }
             }
         }
-        RestoreCandidateIndex { points: &self.points, places }
+        RestoreCandidateIndex { backups: &self.backups, places }
     }
 }
 
@@ -200,9 +203,9 @@ impl Timeline {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RestoreCandidate<'t> {
     /// The newest backup in which the source is complete.
-    Proved(usize),
+    Complete(usize),
     /// There is no complete one. Holds the newest incomplete backup and the reason.
-    Unproved(usize, &'t str),
+    Incomplete(usize, &'t str),
     /// The source failed in all of them. Holds the reason from the newest.
     Failed(&'t str),
 }
@@ -210,7 +213,7 @@ pub enum RestoreCandidate<'t> {
 /// For each source, the indexes of the backups in which it is complete and of those in which it is
 /// incomplete.
 pub struct RestoreCandidateIndex<'t> {
-    points: &'t [TimelinePoint],
+    backups: &'t [BackupMetadata],
     places: HashMap<&'t str, [Vec<usize>; 2]>,
 }
 
@@ -224,10 +227,10 @@ impl<'t> RestoreCandidateIndex<'t> {
         };
         let best = self.places.get(source).and_then(|places| places.iter().find_map(newest));
         let place = best.unwrap_or(version_run.last);
-        match self.points[place].proof(source) {
-            Some(ProofState::Proved) | None => RestoreCandidate::Proved(place),
-            Some(ProofState::Unproved(reason)) => RestoreCandidate::Unproved(place, reason),
-            Some(ProofState::Failed(reason)) => RestoreCandidate::Failed(reason),
+        match self.backups[place].source_status(source) {
+            Some(Completeness::Complete) | None => RestoreCandidate::Complete(place),
+            Some(Completeness::Incomplete(reason)) => RestoreCandidate::Incomplete(place, reason),
+            Some(Completeness::Failed(reason)) => RestoreCandidate::Failed(reason),
         }
     }
 }

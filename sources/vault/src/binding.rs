@@ -3,9 +3,9 @@
 
 use std::str::FromStr;
 
+use backup::source::SourceIssue;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use point::source::SourceIssue;
 use serde_json::Value;
 use source_http::ServerEndpoint;
 
@@ -138,7 +138,7 @@ impl VaultAppBinding {
                 "the AppBinding is a RemoteRelay to a Vault in another cluster".to_owned(),
             ));
         }
-        let backend = point::text::escape::plain(&self.backend);
+        let backend = backup::text::escape::plain(&self.backend);
         let message =
             format!("Vault's storage backend is {backend}, which does not support snapshots");
         (!["raft", "consul", ""].contains(&&*self.backend)).then_some((issues::BACKEND, message))
@@ -220,7 +220,7 @@ impl VaultServer {
         Some(format!(
             "VaultServer {} is {}, not Ready",
             self.name,
-            point::text::escape::plain(phase)
+            backup::text::escape::plain(phase)
         ))
     }
 }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use point::source::{
+use backup::source::{
     SettingsFingerprint, Source, SourceConfig, SourceError, SourceKind, SourceOpenContext,
     SourceSettings, SourceTable,
 };

@@ -1,7 +1,7 @@
 //! Defines the problems that a Vault backup can record, such as wrong unseal keys or an unsupported
 //! storage backend, with the message and finding kind of each.
 
-use point::source::{IssueDetails, SourceIssue};
+use backup::source::{IssueDetails, SourceIssue};
 
 use super::finding_kinds as finding;
 

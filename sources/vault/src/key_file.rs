@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use point::text::escape;
+use backup::text::escape;
 use proto::input_file::{self, InputLimit};
 use proto_types::Code;
 use serde::{Deserialize, Serialize};

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use point::source::{SourceError, SourceIssue, SourceOpenContext};
+use backup::source::{SourceError, SourceIssue, SourceOpenContext};
 use source_http::{
     KEYS, ServerEndpoint, SnapshotAttemptError, SnapshotOrigin, SnapshotRetryPolicy,
     SnapshotSource, TOKEN, Token, blocking, read_token,
@@ -49,7 +49,7 @@ enum UnsealKeyCheck {
 /// Result of one snapshot attempt.
 struct SnapshotAttempt {
     outline: VaultOutline,
-    proof: UnsealKeyCheck,
+    key_check: UnsealKeyCheck,
     /// Recovery keys and root token of a Vault that uses auto-unseal, if any are configured.
     recovery: Result<Option<KeyFile>, String>,
     access: VaultAccessReport,
@@ -234,13 +234,13 @@ impl<'a> VaultBackupRun<'a> {
             UnsealKeyCheck::Damaged(reason, _) if !is_last => {
                 Err(SnapshotAttemptError::Discarded(reason))
             }
-            proof => {
+            key_check => {
                 let recovery = self.recovery_keys(&outline).await;
                 let recovery_file = recovery.as_ref().ok().and_then(Option::as_ref);
                 let is_root_token_valid =
-                    self.check_root_token(&outline, &proof, recovery_file).await;
+                    self.check_root_token(&outline, &key_check, recovery_file).await;
                 let access = VaultAccessReport { is_root_token_valid, ..access };
-                Ok(SnapshotAttempt { outline, proof, recovery, access })
+                Ok(SnapshotAttempt { outline, key_check, recovery, access })
             }
         }
     }
@@ -249,11 +249,11 @@ impl<'a> VaultBackupRun<'a> {
     async fn check_root_token(
         &self,
         outline: &VaultOutline,
-        proof: &UnsealKeyCheck,
+        key_check: &UnsealKeyCheck,
         recovery: Option<&KeyFile>,
     ) -> Option<bool> {
         let snapshot = outline.snapshot();
-        if let UnsealKeyCheck::Opened(opened, file) = proof
+        if let UnsealKeyCheck::Opened(opened, file) = key_check
             && let Some(token) = &file.root_token
         {
             return Some(opened.catalog.tokens.accepts(token, snapshot.archive.taken));
@@ -394,7 +394,7 @@ impl<'a> VaultBackupRun<'a> {
 
     fn items(
         &self,
-        SnapshotAttempt { outline, proof, mut recovery, access }: SnapshotAttempt,
+        SnapshotAttempt { outline, key_check, mut recovery, access }: SnapshotAttempt,
     ) -> SnapshotSource {
         let VaultAccessReport {
             cluster_id,
@@ -404,16 +404,17 @@ impl<'a> VaultBackupRun<'a> {
             auth_methods,
         } = access;
         let mut about = records::about(&outline);
-        if matches!(&proof, UnsealKeyCheck::Not(issue, _) if *issue == issues::SEAL_UNREADABLE) {
+        if matches!(&key_check, UnsealKeyCheck::Not(issue, _) if *issue == issues::SEAL_UNREADABLE)
+        {
             about.push_str("; decryption was not checked");
         }
-        if let UnsealKeyCheck::Opened(opened, _) = &proof
+        if let UnsealKeyCheck::Opened(opened, _) = &key_check
             && !opened.catalog.damaged.is_empty()
         {
             about += &format!("; damaged: {}", DamagedEntry::list(&opened.catalog.damaged));
         }
         let has_sealed_namespaces =
-            matches!(&proof, UnsealKeyCheck::Opened(opened, _) if opened.catalog.unopened > 0);
+            matches!(&key_check, UnsealKeyCheck::Opened(opened, _) if opened.catalog.unopened > 0);
         let origin = SnapshotOrigin { has_sealed_namespaces, ..self.origin(&outline, cluster_id) };
         let mut taken = SnapshotSource::new(self.name, &origin, about);
         taken.add_snapshot(outline.snapshot().clone());
@@ -431,7 +432,7 @@ impl<'a> VaultBackupRun<'a> {
             None if logs_in => taken.add_issue(issues::NO_TOKEN, "there is no root token"),
             Some(true) | None => {}
         }
-        let has_keys = match proof {
+        let has_keys = match key_check {
             UnsealKeyCheck::Opened(opened, file) => {
                 if outline.seal.is_shamir() {
                     taken.add_key(KEYS, file.bytes());

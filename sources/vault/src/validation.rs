@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use point::OpenedPoint;
-use point::source::{ValidationError, ValidationInput, ValidationResult};
+use backup::OpenedBackup;
+use backup::source::{ValidationError, ValidationInput, ValidationResult};
 use proto_types::{Code, DrillDepth};
 use source_http::{BackedUpSource, KEYS, blocking};
 use vault_format::vault::{DamagedEntry, SealKey, UnsealKeySet, VaultDecryptError, VaultOutline};
@@ -30,13 +30,13 @@ async fn read_source(
 /// Decrypts the snapshots of auto-unsealed Vaults in a backup with the seal key that the user
 /// supplied. Returns their number, or `None` if there is no seal key.
 #[proto::boxed]
-pub async fn verify_with_seal(point: &OpenedPoint) -> Result<Option<u64>, ValidationError> {
-    let Some(seal) = point.external_keys().get::<Arc<dyn SealKey>>().cloned() else {
+pub async fn verify_with_seal(backup: &OpenedBackup) -> Result<Option<u64>, ValidationError> {
+    let Some(seal) = backup.external_keys().get::<Arc<dyn SealKey>>().cloned() else {
         return Ok(None);
     };
     let (spool, mut decrypted) = (std::env::temp_dir(), 0);
-    for proof in &point.manifest().proofs {
-        let input = ValidationInput { point, source: &proof.source, config: None, spool: &spool };
+    for status in &backup.manifest().source_statuses {
+        let input = ValidationInput { backup, source: &status.source, config: None, spool: &spool };
         let Some((outline, mut keys)) = read_source(&input).await? else { continue };
         if outline.seal.is_shamir() {
             continue;
@@ -47,7 +47,7 @@ pub async fn verify_with_seal(point: &OpenedPoint) -> Result<Option<u64>, Valida
             ValidationError::new(error.code(), format!("{error}; {}", error.remedy()))
         })?;
         if !damaged.is_empty() {
-            let names = point::text::escape::plain(&DamagedEntry::list(&damaged));
+            let names = backup::text::escape::plain(&DamagedEntry::list(&damaged));
             let message = format!("these entries of the Vault snapshot are damaged: {names}");
             return Err(ValidationError::new(Code::Damaged, message));
         }

@@ -25,8 +25,8 @@ const ITEM: &str = "very-secret-item-name";
 /// Returns a CLI for a user with `role` that connects to one node.
 fn cli_at(fleet: &Fleet, node: u64, role: Role) -> Cli {
     let name = format!("{}-at-{node}", role.as_str());
-    let operator = fleet.operator(role);
-    Cli::for_fleet(&fleet.scratch(&name), &[fleet.address(node)], operator.files())
+    let user = fleet.user(role);
+    Cli::for_fleet(&fleet.scratch(&name), &[fleet.address(node)], user.files())
 }
 
 async fn list(cli: &Cli, more: &[&str]) -> Vec<Value> {
@@ -60,15 +60,15 @@ async fn register_refused(party: &TestPrincipal, address: &str) {
 }
 
 /// Returns the entries with this action and error code, newest first.
-fn matching_entries<'a>(entries: &'a [Value], act: &str, code: Option<&str>) -> Vec<&'a Value> {
-    entries.iter().filter(|e| e["act"] == act && e["code"].as_str() == code).collect()
+fn matching_entries<'a>(entries: &'a [Value], action: &str, code: Option<&str>) -> Vec<&'a Value> {
+    entries.iter().filter(|e| e["act"] == action && e["code"].as_str() == code).collect()
 }
 
 /// Returns the only entry with this action and error code.
-fn single_entry<'a>(entries: &'a [Value], act: &str, code: Option<&str>) -> &'a Value {
-    match matching_entries(entries, act, code)[..] {
+fn single_entry<'a>(entries: &'a [Value], action: &str, code: Option<&str>) -> &'a Value {
+    match matching_entries(entries, action, code)[..] {
         [entry] => entry,
-        _ => panic!("not one {act} {code:?} in {entries:#?}"),
+        _ => panic!("not one {action} {code:?} in {entries:#?}"),
     }
 }
 
@@ -76,9 +76,9 @@ fn single_entry<'a>(entries: &'a [Value], act: &str, code: Option<&str>) -> &'a 
 async fn audit_log_is_replicated_and_survives_node_loss() {
     let mut fleet = Fleet::start().await;
     let mut harbour = RawCluster::register_at(&fleet, "harbour", 2).await;
-    let point =
+    let backup =
         harbour.backup(&fleet.address(1), &[TestFileContent::file(ITEM, b"and its content")]).await;
-    let (viewer, admin) = (fleet.operator(Role::Viewer), fleet.operator(Role::Admin));
+    let (viewer, admin) = (fleet.user(Role::Viewer), fleet.user(Role::Admin));
     // These requests are refused before they reach the Raft log, each on a different node.
     register_refused(&viewer, &fleet.address(3)).await;
     let status = v1::GetStatusRequest { stale: false, brief: false };
@@ -94,7 +94,7 @@ async fn audit_log_is_replicated_and_survives_node_loss() {
     let refused = admin.fleet(&fleet.address(1)).register_cluster(request).await.answer();
     assert_refused("a taken name", refused, Code::AlreadyExists, &["harbour"]);
     // Reading a backup's bundles produces a single audit event.
-    for bundle in bundles_of(&point) {
+    for bundle in bundles_of(&backup) {
         read_bundle(&viewer, &fleet.address(3), bundle).await.expect("viewers may read");
     }
     let saved = fleet.scratch("saved").join("fleet.snapshot");
@@ -198,9 +198,8 @@ async fn audit_log_is_replicated_and_survives_node_loss() {
         nodes.iter().any(|node| node["node_id"] == new && node["verdict"] == "good")
     })
     .await;
-    let seen = Cli::without_operator()
-        .json(&["audit", "list", "--file", text(&saved), "--limit", "0"])
-        .await;
+    let seen =
+        Cli::without_user().json(&["audit", "list", "--file", text(&saved), "--limit", "0"]).await;
     let in_snapshot = seen.as_array().expect("a list");
     assert_eq!(single_entry(in_snapshot, "commit-point", None)["hash"], committed["hash"]);
     fleet.assert_no_logged_errors(&[]);
@@ -241,7 +240,7 @@ async fn check_filters(fleet: &Fleet, all: &[Value]) {
 /// Adds at least `entries` audit events as fast as possible.
 async fn fill(fleet: &Fleet, entries: u64) {
     let workers = (0..32_u64).map(|worker| {
-        let party = fleet.operator(Role::Admin);
+        let party = fleet.user(Role::Admin);
         let address = fleet.address(1 + worker % 3);
         async move {
             let mut client = party.fleet(&address);
@@ -341,7 +340,7 @@ async fn audit_segment_damage_is_detected_and_repaired() {
 }
 
 async fn export_and_snapshot(fleet: &Fleet, viewer: &Cli) {
-    let alone = Cli::without_operator();
+    let alone = Cli::without_user();
     let scratch = fleet.scratch("files");
     let at = |name: &str| scratch.join(name).display().to_string();
     let (export, later) = (at("audit.jsonl"), at("later.jsonl"));
@@ -409,7 +408,7 @@ async fn export_and_snapshot(fleet: &Fleet, viewer: &Cli) {
 #[tests::simulated(second_tier)]
 async fn audit_aggregates_flood_of_refusals() {
     let fleet = Fleet::start().await;
-    let viewer = fleet.operator(Role::Viewer);
+    let viewer = fleet.user(Role::Viewer);
     let cli = cli_at(&fleet, 1, Role::Viewer);
     let before = assert_audit_intact(&fleet, 1).await;
     for round in 0..300 {
@@ -482,7 +481,7 @@ async fn audit_records_forced_recovery() {
     let config = fleet.node(1).config();
     let force = ["coordinator", "recover", "--force-single", "--config", text(&config)];
     let sure = [&force[..], &["--yes-i-lost-the-others", "coordinator-1"]].concat();
-    Cli::without_operator().json(&sure).await;
+    Cli::without_user().json(&sure).await;
     fleet.start_node(1).await;
     let cli = cli_at(&fleet, 1, Role::Viewer);
     let forced = list(&cli, &["--act", "recover-by-force"]).await;

@@ -3,10 +3,10 @@
 
 use std::sync::{Arc, Mutex};
 
-use client::backup::{BackupLocation, PointKey};
+use backup::restore::RestoreOutcome;
+use client::backup::{BackupKey, BackupLocation};
 use client::restore::{RestoreObserver, RestoreReport, RestoreRequest, restore};
 use client::{Observer, Session};
-use point::restore::RestoreOutcome;
 use proto::identity::Role;
 use proto_types::Code;
 use serde_json::Value;
@@ -45,7 +45,7 @@ async fn audit_log_records_each_restore_without_item_names() {
     let agent = backed_up_agent(&fleet, fleet.cluster(), 2).await;
     let (to, kek) = (fleet.scratch("targets").join("files"), agent.kek());
     let _ = agent.restore(&["--dry-run"], &to).await.success();
-    let viewer = fleet.operator(Role::Viewer);
+    let viewer = fleet.user(Role::Viewer);
     let viewer = Cli::for_fleet(&fleet.scratch("viewer"), &fleet.addresses(), viewer.files());
     let as_viewer = ["restore", &agent.cluster, "--to", text(&to), "--kek", text(&kek)];
     let done = viewer.run(&as_viewer).await.success();
@@ -132,10 +132,10 @@ async fn restore_warns_but_succeeds_if_audit_entry_fails() {
     let mut fleet = Fleet::start().await;
     let agent = backed_up_agent(&fleet, "harbour", 1).await;
     let (user, to) = (fleet.scratch("user"), fleet.scratch("targets").join("files"));
-    let _ = Cli::for_fleet(&user, &fleet.addresses(), fleet.operator(Role::Viewer).files());
+    let _ = Cli::for_fleet(&user, &fleet.addresses(), fleet.user(Role::Viewer).files());
     let warnings = Arc::new(Warnings::default());
     let session = Session::new(Some(user), tests::env(), warnings.clone());
-    let key = PointKey::from_cluster_key_file(agent.kek()).expect("a key");
+    let key = BackupKey::from_cluster_key_file(agent.kek()).expect("a key");
     let (backup, request) = (BackupLocation::newest("harbour"), RestoreRequest::to_directory(&to));
     let observer = QuorumLoss(Mutex::new(&mut fleet));
     restore(&session, &backup, &key, request, &observer).await.expect("the restore succeeds");

@@ -29,15 +29,15 @@ async fn bad_credentials_are_rejected_with_a_reason() {
     let fleet = Fleet::start().await;
     let address = fleet.address(1);
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
-    let point = harbour.backup(&address, &[TestFileContent::file("a", b"harbour's own")]).await;
+    let backup = harbour.backup(&address, &[TestFileContent::file("a", b"harbour's own")]).await;
     let other = RawCluster::register(&fleet, "other").await;
 
     assert_unauthenticated_rejected(&fleet).await;
-    assert_other_cluster_denied(&fleet, &harbour, &other, &point).await;
+    assert_other_cluster_denied(&fleet, &harbour, &other, &backup).await;
     assert_roles_enforced(&fleet).await;
     assert_task_roles_enforced(&fleet, &harbour, &other).await;
     // Authorized clients are unaffected.
-    status(&fleet.operator(Role::Viewer), &address).await.expect("viewers may look");
+    status(&fleet.user(Role::Viewer), &address).await.expect("viewers may look");
     harbour.backup(&address, &[TestFileContent::file("a", b"and on")]).await;
     fleet.assert_no_logged_errors(&[]);
 }
@@ -51,7 +51,7 @@ async fn assert_unauthenticated_rejected(fleet: &Fleet) {
     // With a certificate from another fleet, each side rejects the other.
     let strange = FleetId::random(&SystemRandom);
     let pki = Pki::create(&fleet.scratch("strange"), strange);
-    let admin = Who::Operator { name: "eve".to_owned(), role: Role::Admin };
+    let admin = Who::User { name: "eve".to_owned(), role: Role::Admin };
     let files = pki.issue("eve", admin.clone());
     let refused = status(&TestPrincipal::from_files(&files), &address).await;
     assert_refused("trusts another CA", refused, Code::WrongFleet, &["CA file"]);
@@ -78,7 +78,7 @@ async fn assert_other_cluster_denied(
     fleet: &Fleet,
     harbour: &RawCluster,
     other: &RawCluster,
-    point: &v1::Point,
+    backup: &v1::Point,
 ) {
     let address = fleet.address(2);
     let mut catalog = other.party.catalog(&address);
@@ -104,7 +104,7 @@ async fn assert_other_cluster_denied(
     };
     let refused = catalog.open_backup(request).await.answer();
     assert_refused("opening another's backup", refused, Code::PermissionDenied, &[]);
-    let bundle_id = point.manifest_id.clone();
+    let bundle_id = backup.manifest_id.clone();
     let ranges = vec![v1::ReadBundleRequest { bundle_id, offset: 0, length: 0 }];
     let refused = catalog.read_ranges(v1::ReadRangesRequest { ranges }).await.answer();
     assert_refused("another's ranges", refused, Code::PermissionDenied, &[]);
@@ -117,7 +117,7 @@ async fn assert_other_cluster_denied(
     };
     let refused = catalog.open_read_lease(request).await.answer();
     assert_refused("another's read lease", refused, Code::PermissionDenied, &[]);
-    for bundle in bundles_of(point) {
+    for bundle in bundles_of(backup) {
         let refused = read_bundle(&other.party, &address, bundle).await;
         assert_refused("another's bundle", refused, Code::PermissionDenied, &[]);
     }
@@ -137,7 +137,7 @@ async fn assert_other_cluster_denied(
     let request = v1::ReplaceWrapsRequest {
         write_id: Some(other.party.write_id()),
         cluster_name: harbour.name.clone(),
-        key_bundle_id: point.key_bundle_id.clone(),
+        key_bundle_id: backup.key_bundle_id.clone(),
         wraps: other.encrypt(&[TestFileContent::file("a", b"not mine")]).wraps.file.into(),
     };
     let mut keys = v1::keys_client::KeysClient::new(other.party.channel(&address));
@@ -151,14 +151,14 @@ async fn assert_other_cluster_denied(
         let request = v1::HoldPointRequest {
             write_id: Some(who.party.write_id()),
             cluster_name: harbour.name.clone(),
-            sequence: point.sequence,
+            sequence: backup.sequence,
             until_ms: now + days * 24 * 3600 * 1000,
         };
-        let mut acts = v1::acts_client::ActsClient::new(who.party.channel(&address));
-        let held = acts.hold_point(request).await.answer();
+        let mut changes = v1::acts_client::ActsClient::new(who.party.channel(&address));
+        let held = changes.hold_point(request).await.answer();
         match expected {
             Some(expected) => assert_refused("a hold", held, Code::PermissionDenied, &[expected]),
-            None => assert_eq!(held.expect("its own point").sequence, point.sequence),
+            None => assert_eq!(held.expect("its own point").sequence, backup.sequence),
         }
     }
     // Agents cannot act as users or coordinators.
@@ -179,7 +179,7 @@ async fn assert_peer_calls_denied(fleet: &Fleet, party: &TestPrincipal, who: &st
 async fn assert_roles_enforced(fleet: &Fleet) {
     let address = fleet.address(3);
     for role in [Role::Viewer, Role::Operator] {
-        let party = fleet.operator(role);
+        let party = fleet.user(role);
         let request = v1::RegisterClusterRequest {
             write_id: Some(party.write_id()),
             name: "sneaky".to_owned(),
@@ -190,10 +190,10 @@ async fn assert_roles_enforced(fleet: &Fleet) {
         let parts = [role.as_str(), "role admin"];
         assert_refused("registering", refused, Code::PermissionDenied, &parts);
     }
-    let viewer = fleet.operator(Role::Viewer);
+    let viewer = fleet.user(Role::Viewer);
     let refused = tests::protocol::raw_cluster::scrub(&viewer, &address).await;
     assert_refused("scrubbing", refused, Code::PermissionDenied, &["scrub", "role operator"]);
-    let admin = fleet.operator(Role::Admin);
+    let admin = fleet.user(Role::Admin);
     assert_peer_calls_denied(fleet, &admin, "an admin").await;
     let request = v1::OpenAgentSessionRequest {
         write_id: Some(admin.write_id()),
@@ -210,7 +210,7 @@ async fn assert_roles_enforced(fleet: &Fleet) {
 
 async fn assert_task_roles_enforced(fleet: &Fleet, harbour: &RawCluster, other: &RawCluster) {
     let client = |party: &TestPrincipal| TasksClient::new(party.channel(&fleet.address(1)));
-    let (viewer, admin) = (fleet.operator(Role::Viewer), fleet.operator(Role::Admin));
+    let (viewer, admin) = (fleet.user(Role::Viewer), fleet.user(Role::Admin));
     let denied = Code::PermissionDenied;
     for party in [&viewer, &other.party] {
         let (write_id, kind) = (Some(party.write_id()), v1::TaskKind::Backup.into());
@@ -247,7 +247,7 @@ async fn revoke_reaches_isolated_coordinator_after_reconnect() {
     let mut fleet = Fleet::start().await;
     let leader = fleet.leader().await;
     let [off, other] = Fleet::others(leader);
-    let bob = Who::Operator { name: "bob".to_owned(), role: Role::Viewer };
+    let bob = Who::User { name: "bob".to_owned(), role: Role::Viewer };
     let bob = TestPrincipal::from_files(&fleet.pki.issue("operator-bob", bob));
     let stale = async |fleet: &Fleet| {
         let request = v1::GetStatusRequest { stale: true, brief: false };

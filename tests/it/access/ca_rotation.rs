@@ -12,14 +12,14 @@ use serde_json::Value;
 use tests::wait::{until, until_true};
 use tests::{BootstrappedFleet, GrpcResultExt, Runbook, TestPrincipal, text};
 
-use crate::access::enroll::{EnrolledAgent, cluster_token, enroll_operator, loopback, operate};
+use crate::access::enroll::{EnrolledAgent, cluster_token, enroll_user, loopback, operate};
 
 /// Issues an admin certificate with a CA key stolen from a coordinator.
 fn forge_admin_certificate(fleet: &BootstrappedFleet, authority: &(String, String)) -> TlsFiles {
     let (chain, key) = authority;
     let authority = IntermediateCa::from_pem(chain.as_bytes(), key).expect("an authority");
     let id = fleet.admin().load().expect("the operator's files").identity().fleet;
-    let party = Who::Operator { name: "thief".to_owned(), role: Role::Admin };
+    let party = Who::User { name: "thief".to_owned(), role: Role::Admin };
     let term = CertificateTerms { generation: 0, life_ms: 86_400_000 };
     let (key, now) = (PrivateKey::generate().expect("a key"), SystemClock.now());
     let identity = Identity { fleet: id, party };
@@ -57,7 +57,7 @@ async fn authority_rotation_keeps_backups_and_locks_out_thief() {
     std::fs::write(&config, contents + lives).expect("coordinator.toml");
     fleet.start_first_host().await;
     let mut agents = ["harbour", "quay"].map(|name| EnrolledAgent::in_directory(&fleet, name));
-    let ann = enroll_operator(&fleet, "ann", "viewer", &[]).await;
+    let ann = enroll_user(&fleet, "ann", "viewer", &[]).await;
     fleet.join_and_promote(1).await;
     for (agent, name) in agents.iter_mut().zip(["harbour", "quay"]) {
         let token = cluster_token(&fleet, &[name]).await;
@@ -78,10 +78,10 @@ async fn authority_rotation_keeps_backups_and_locks_out_thief() {
     let host = fleet.directory().join("runbook");
     std::fs::create_dir_all(&host).expect("a directory");
     let mut page = Runbook::for_new_hosts(&host, "authority.md");
-    let (operator, keys) = (fleet.operator(), fleet.directory().join("keys"));
+    let (user_dir, keys) = (fleet.user_dir(), fleet.directory().join("keys"));
     let shares: Vec<PathBuf> = (1..=3).map(|n| keys.join(format!("share-{n}-of-5.txt"))).collect();
     let variables = [
-        ("OPERATOR", text(&operator)),
+        ("OPERATOR", text(&user_dir)),
         ("SHARE_1", text(&shares[0])),
         ("SHARE_2", text(&shares[1])),
         ("SHARE_3", text(&shares[2])),

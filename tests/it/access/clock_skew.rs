@@ -35,19 +35,14 @@ async fn clock_skew_is_named_by_cli_and_agent() {
         for arguments in
             [&["cluster", "list"][..], &["agent", "enroll", &token, "--dir", text(&new)]]
         {
-            let mut command = Cli::with_operator_dir(&fleet.operator()).command(arguments);
+            let mut command = Cli::with_user_dir(&fleet.user_dir()).command(arguments);
             command.envs(clock.clone());
             let (code, message) = Cli::finish(command).await.error();
             assert_eq!(code, Code::Unauthenticated.as_str(), "{message}");
             assert!(names_clock(&message, hours), "{message}");
         }
-        let mut command = Cli::without_operator().command(&[
-            "--log",
-            "json",
-            "agent",
-            "run",
-            "--stop-with-stdin",
-        ]);
+        let mut command =
+            Cli::without_user().command(&["--log", "json", "agent", "run", "--stop-with-stdin"]);
         command.arg("--config").arg(agent.directory.join("agent.toml")).envs(clock);
         let process = Process::start("agent", &mut command, &agent.directory.join("log.json"));
         let is_logged = async || agent.log().text().lines().any(|line| names_clock(line, hours));

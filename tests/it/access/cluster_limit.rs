@@ -12,7 +12,7 @@ use tests::wait::WAIT_TIMEOUT;
 use tests::{BootstrappedFleet, GrpcResultExt, TestPrincipal, text};
 use tonic::Streaming;
 
-use crate::access::enroll::{EnrolledAgent, cluster_token, enroll_operator, loopback, operate};
+use crate::access::enroll::{EnrolledAgent, cluster_token, enroll_user, loopback, operate};
 
 /// The cluster within the limit.
 pub(crate) const OWN: &str = "harbour";
@@ -48,7 +48,7 @@ impl LimitedFleet {
             agent
         };
         let agents = tokio::join!(enroll(OWN, LIMIT), enroll(OTHER, "env=lab")).into();
-        let user = enroll_operator(&fleet, "alice", "admin", &["-l", LIMIT]).await;
+        let user = enroll_user(&fleet, "alice", "admin", &["-l", LIMIT]).await;
         Self { agents, fleet, user }
     }
 
@@ -273,7 +273,7 @@ async fn policy_diff_says_that_a_limit_hides_clusters() {
     // The selector of the second policy must not be reported as matching no cluster.
     assert_eq!(run(&limited.user, &diff).await["cluster_limit"], LIMIT);
     assert_eq!(run(&limited.user, &["policy", "show"]).await["cluster_limit"], LIMIT);
-    let command = tests::Cli::with_operator_dir(&limited.user).table_command(&diff);
+    let command = tests::Cli::with_user_dir(&limited.user).table_command(&diff);
     let printed = tests::Cli::finish(command).await.success().stdout;
     assert!(printed.contains(LIMIT) && !printed.contains("immediately"), "{printed}");
 }

@@ -88,7 +88,7 @@ struct Target {
     bundle: Vec<u8>,
     lease: Vec<u8>,
     task: u64,
-    act: u64,
+    change_id: u64,
 }
 
 impl Target {
@@ -96,12 +96,12 @@ impl Target {
     async fn create(limited: &LimitedFleet, admin: &TestPrincipal, name: &'static str) -> Self {
         let (fleet, address) = (&limited.fleet, limited.address());
         let request = v1::RequestActRequest { delete_cluster: name.into(), ..Default::default() };
-        let act = ActsClient::new(admin.channel(address)).request_act(request).await.answer();
+        let requested = ActsClient::new(admin.channel(address)).request_act(request).await.answer();
         fleet.json(0, &["backup", "hold", &format!("{name}@1"), "--until", "1d"]).await;
         let task = fleet.json(0, &["backup", "now", "--cluster", name, "--no-wait"]).await;
         let which = Some(v1::get_point_request::Which::Sequence(1));
         let request = v1::GetPointRequest { cluster_name: name.into(), which, stale: false };
-        let point =
+        let backup =
             admin.catalog(address).get_point(request).await.answer().unwrap().point.unwrap();
         let request = v1::OpenReadLeaseRequest {
             cluster_name: name.into(),
@@ -113,11 +113,11 @@ impl Target {
         let lease = admin.catalog(address).open_read_lease(request).await.answer().unwrap();
         Self {
             name,
-            id: point.cluster_id.into(),
-            bundle: point.manifest_id.into(),
+            id: backup.cluster_id.into(),
+            bundle: backup.manifest_id.into(),
             lease: lease.lease_id.into(),
             task: task["task"].as_u64().unwrap(),
-            act: act.unwrap().act,
+            change_id: requested.unwrap().act,
         }
     }
 
@@ -133,7 +133,7 @@ impl Target {
                 ("id", _) => Some(self.task),
                 // Only a drill task can name a backup.
                 ("sequence", _) if message.name() == "CreateTaskRequest" => None,
-                ("act", Type::Uint64) => Some(self.act),
+                ("act", Type::Uint64) => Some(self.change_id),
                 ("sequence" | "kek" | "points", _) | (_, Type::Enum) => Some(1),
                 ("ttl_ms", _) => Some(60_000),
                 ("until_ms", _) => Some(SystemClock.now().as_millis() + 60_000),
@@ -215,7 +215,7 @@ async fn every_method_hides_and_protects_other_clusters() {
     let own = Target::create(&limited, &admin, OWN).await;
     let other = Target::create(&limited, &admin, OTHER).await;
     let (id, bundle, lease) = (vec![7; 16], vec![7; 32], vec![7; 16]);
-    let missing = Target { name: "missing-pier", id, bundle, lease, task: 1, act: 1 };
+    let missing = Target { name: "missing-pier", id, bundle, lease, task: 1, change_id: 1 };
     let shared =
         fleet.json(0, &["backup", "now", "-l", "env", "--no-wait"]).await["task"].to_string();
 

@@ -42,7 +42,7 @@ impl EnrolledAgent {
 
     pub(crate) async fn enroll(&self, token: &str, more: &[&str]) -> CliOutput {
         let arguments = ["agent", "enroll", token, "--dir", text(&self.directory)];
-        Cli::without_operator().run(&[&arguments[..], more].concat()).await
+        Cli::without_user().run(&[&arguments[..], more].concat()).await
     }
 
     pub(crate) fn tls(&self) -> TlsFiles {
@@ -96,8 +96,7 @@ impl EnrolledAgent {
     pub(crate) async fn backup(&self) -> CliOutput {
         let socket = self.directory.join("state/agent.sock");
         until("the agent takes a backup", async || {
-            let done =
-                Cli::without_operator().run(&["backup", "now", "--socket", text(&socket)]).await;
+            let done = Cli::without_user().run(&["backup", "now", "--socket", text(&socket)]).await;
             let is_busy = done.exit != 0 && done.error().0 == "BUSY";
             (!is_busy).then_some(done)
         })
@@ -150,9 +149,9 @@ fn secret() -> [u8; 32] {
     secret
 }
 
-fn refusals<'a>(entries: &'a Value, act: &str) -> Vec<&'a Value> {
+fn refusals<'a>(entries: &'a Value, action: &str) -> Vec<&'a Value> {
     let entries = entries.as_array().expect("a list");
-    entries.iter().filter(|e| e["act"] == act && e["outcome"] == "refused").collect()
+    entries.iter().filter(|e| e["act"] == action && e["outcome"] == "refused").collect()
 }
 
 #[tests::simulated]
@@ -183,8 +182,8 @@ async fn enroll_creates_working_agent_with_single_use_token() {
         (listed.as_array()?.len() == 1).then_some(())
     })
     .await;
-    let point = agent.backup().await.success().json();
-    assert_eq!((&point["cluster"], &point["sequence"]), (&"harbour".into(), &2.into()));
+    let backup = agent.backup().await.success().json();
+    assert_eq!((&backup["cluster"], &backup["sequence"]), (&"harbour".into(), &2.into()));
 
     // Used, guessed, replayed and expired tokens all get the same error.
     let other = EnrolledAgent::in_directory(&fleet, "other");
@@ -195,17 +194,17 @@ async fn enroll_creates_working_agent_with_single_use_token() {
     let [key, another] = [(); 2].map(|()| PrivateKey::generate().expect("a key"));
     let guessed = stranger.request_enrollment(secret(), &key).await;
     assert_refused("a guessed token", guessed, Code::PermissionDenied, &[REFUSED]);
-    let operator = TestPrincipal::from_files(&fleet.admin());
+    let user = TestPrincipal::from_files(&fleet.admin());
     let make = async |secret: &[u8; 32], name: &str, ttl_ms| {
         let request = v1::CreateEnrolTokenRequest {
-            write_id: Some(operator.write_id()),
+            write_id: Some(user.write_id()),
             token_hash: enroll_token_hash(stranger.id, secret).to_vec().into(),
             cluster: name.to_owned(),
             count: 1,
             ttl_ms,
             ..Default::default()
         };
-        let mut client = EnrolmentClient::new(operator.channel(&stranger.address));
+        let mut client = EnrolmentClient::new(user.channel(&stranger.address));
         client.create_enrol_token(request).await.answer().expect("made");
     };
     let known = secret();
@@ -225,7 +224,7 @@ async fn enroll_creates_working_agent_with_single_use_token() {
         let entries = fleet.json(0, &["audit", "list"]).await;
         let done = entries.as_array().expect("a list");
         let accepted =
-            |act: &str| done.iter().any(|e| e["act"] == act && e["outcome"] == "accepted");
+            |action: &str| done.iter().any(|e| e["act"] == action && e["outcome"] == "accepted");
         let kinds: std::collections::BTreeSet<String> =
             refusals(&entries, "enrol").iter().map(|entry| entry["actor"].to_string()).collect();
         // One actor each for the used, replayed and expired tokens, and one for all guesses.
@@ -235,8 +234,8 @@ async fn enroll_creates_working_agent_with_single_use_token() {
 }
 
 async fn token_count(fleet: &BootstrappedFleet) -> usize {
-    let operator = TestPrincipal::from_files(&fleet.admin());
-    let mut client = EnrolmentClient::new(operator.channel(fleet.hosts[0].address()));
+    let user = TestPrincipal::from_files(&fleet.admin());
+    let mut client = EnrolmentClient::new(user.channel(fleet.hosts[0].address()));
     let request = v1::ListEnrolmentsRequest { stale: false, ..Default::default() };
     client.list_enrolments(request).await.answer().expect("listed").tokens.len()
 }
@@ -245,7 +244,7 @@ async fn token_count(fleet: &BootstrappedFleet) -> usize {
 async fn enroll_detects_substituted_recovery_key() {
     let fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
     let strange = fleet.directory().join("strange");
-    let made = Cli::without_operator().run(&["key", "init", "--out", text(&strange)]).await;
+    let made = Cli::without_user().run(&["key", "init", "--out", text(&strange)]).await;
     let _ = made.success();
     let strange = strange.join("recovery.pub");
     let arguments = ["cluster", "enroll", "quay", "--recovery-key", text(&strange)];
@@ -290,7 +289,7 @@ async fn enroll_detects_substituted_recovery_key() {
     let _ = agent.enroll(token, &[]).await.success();
 }
 
-pub(crate) async fn enroll_operator(
+pub(crate) async fn enroll_user(
     fleet: &BootstrappedFleet,
     name: &str,
     role: &str,
@@ -300,14 +299,13 @@ pub(crate) async fn enroll_operator(
     let made = fleet.json(0, &[&arguments[..], more].concat()).await;
     let token = made["token"].as_str().expect("a token");
     let directory = fleet.directory().join(format!("operator-{name}"));
-    let done = Cli::without_operator()
-        .run(&["operator", "enroll", token, "--dir", text(&directory)])
-        .await;
+    let done =
+        Cli::without_user().run(&["operator", "enroll", token, "--dir", text(&directory)]).await;
     assert_eq!(done.success().json()["role"], role);
     directory
 }
 
-pub(super) fn operator_tls(directory: &Path) -> TlsFiles {
+pub(super) fn user_tls(directory: &Path) -> TlsFiles {
     let at = |name: &str| directory.join(name);
     TlsFiles { ca: at("ca.pem"), certificate: at("operator.pem"), key: at("operator.key") }
 }
@@ -315,7 +313,7 @@ pub(super) fn operator_tls(directory: &Path) -> TlsFiles {
 pub(crate) async fn operate(directory: &Path, arguments: &[&str]) -> CliOutput {
     let mut all = vec!["--operator-dir", text(directory)];
     all.extend(arguments);
-    Cli::without_operator().run(&all).await
+    Cli::without_user().run(&all).await
 }
 
 #[tests::simulated]

@@ -22,7 +22,7 @@ async fn fleet_with_lost_agent() -> (BootstrappedFleet, EnrolledAgent) {
 async fn wrong_keys_do_not_block_the_next_attempt() {
     let (fleet, lost) = fleet_with_lost_agent().await;
     let other = fleet.directory().join("other");
-    Cli::without_operator().json(&["agent", "init", "--dir", text(&other)]).await;
+    Cli::without_user().json(&["agent", "init", "--dir", text(&other)]).await;
     let token = cluster_token(&fleet, &["harbour", "--again"]).await;
     let mut agent = EnrolledAgent::in_directory(&fleet, "new");
     let refused = agent.enroll(&token, &["--keys", text(&other)]).await;

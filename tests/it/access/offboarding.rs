@@ -10,7 +10,7 @@ use tests::host::released;
 use tests::wait::until;
 use tests::{BootstrappedFleet, Cli, text};
 
-use super::enroll::{EnrolledAgent, cluster_token, enroll_operator, loopback};
+use super::enroll::{EnrolledAgent, cluster_token, enroll_user, loopback};
 use super::sso_login::SsoFleet;
 use crate::keys::personal::User;
 
@@ -25,12 +25,12 @@ impl Company {
     async fn start(test: &str, coordinators: u64) -> Option<Self> {
         let sso = SsoFleet::start(test, coordinators, "12h").await?;
         let harbour = sso.protect_cluster().await;
-        Some(Self { admin: User::in_directory("admin", sso.fleet.operator()).await, harbour, sso })
+        Some(Self { admin: User::in_directory("admin", sso.fleet.user_dir()).await, harbour, sso })
     }
 
     /// Enrolls a user with a grant for all clusters.
     async fn hire(&self, name: &'static str, role: &str) -> User {
-        let directory = enroll_operator(&self.sso.fleet, name, role, &[]).await;
+        let directory = enroll_user(&self.sso.fleet, name, role, &[]).await;
         let user = User::in_directory(name, directory).await;
         self.admin.json(&user.grant("--all")).await;
         user
@@ -80,7 +80,7 @@ async fn assert_tokens_refused(fleet: &BootstrappedFleet, tokens: &[String]) {
             [&["user", "enroll"][..], &["agent", "enroll", "--name", "new"], &["agent", "enroll"]];
         let mut errors = String::new();
         for words in attempts {
-            let done = Cli::without_operator()
+            let done = Cli::without_user()
                 .run(&[words, &[token, "--dir", text(&directory)]].concat())
                 .await;
             assert_ne!(done.exit, 0, "{words:?}");
@@ -98,7 +98,7 @@ fn copy_of(user: &User, directory: PathBuf) -> User {
     let copied =
         std::process::Command::new("cp").arg("-a").args([&user.directory, &directory]).status();
     assert!(copied.expect("cp runs").success());
-    let (cli, fingerprint) = (Cli::with_operator_dir(&directory), user.fingerprint.clone());
+    let (cli, fingerprint) = (Cli::with_user_dir(&directory), user.fingerprint.clone());
     User { name: user.name, cli, directory, fingerprint }
 }
 
@@ -115,7 +115,7 @@ async fn incident_an_admin_and_signer_leaves() {
     quay.enroll(&reusable, &["--name", "quay"]).await.success();
     let (used, directory) =
         (token(&leaver, "user add contractor --role admin").await, company.sso.path("contractor"));
-    Cli::with_operator_dir(&directory).json(&["login", &used]).await;
+    Cli::with_user_dir(&directory).json(&["login", &used]).await;
     let tokens = [
         reusable,
         token(&leaver, "user add spare --role admin --expires 90d").await,
@@ -139,9 +139,9 @@ async fn incident_an_admin_and_signer_leaves() {
     company.assert_locked_out(&leaver, &tokens).await;
     let (extra, address) = (company.sso.path("extra"), port.address());
     let words = ["coordinator", "join", &join, "--dir", text(&extra), "--listen", &address];
-    let done = Cli::without_operator().run(&words).await;
+    let done = Cli::without_user().run(&words).await;
     assert!(done.exit == 4 && done.error().1.contains("token"), "{done:?}");
-    Cli::with_operator_dir(&company.sso.path("newcomer")).json(&["login", &kept]).await;
+    Cli::with_user_dir(&company.sso.path("newcomer")).json(&["login", &kept]).await;
     company.grant_findings(&[]).await;
 
     // The second accident: the contractor, who has no signer's key, revokes the last signer.
@@ -223,8 +223,8 @@ async fn incident_a_laptop_is_lost() {
     let tokens = [token(&thief, "user add helpdesk --role admin --expires 90d").await];
 
     // The admin on duty is not a signer, so the grant remains, and a finding says so.
-    let on_duty = enroll_operator(&company.sso.fleet, "duty", "admin", &[]).await;
-    let done = Cli::with_operator_dir(&on_duty).run(&["user", "revoke", "alice"]).await.success();
+    let on_duty = enroll_user(&company.sso.fleet, "duty", "admin", &[]).await;
+    let done = Cli::with_user_dir(&on_duty).run(&["user", "revoke", "alice"]).await.success();
     assert!(done.stdout.contains("strongroom access revoke alice"), "{done:?}");
     assert!(thief.restore(&company.in_bucket("harbour")).await.is_ok());
     assert!(company.grant_findings(&["grant-mismatch"]).await.contains("alice was revoked"));
@@ -232,7 +232,7 @@ async fn incident_a_laptop_is_lost() {
 
     let (again, directory) =
         (token(admin, "user add alice --role admin").await, company.sso.path("new"));
-    Cli::with_operator_dir(&directory).json(&["login", &again]).await;
+    Cli::with_user_dir(&directory).json(&["login", &again]).await;
     let alice = User::in_directory("alice", directory).await;
     admin.json(&alice.grant("--all")).await;
     company.grant_findings(&[]).await;
@@ -244,7 +244,7 @@ async fn incident_a_laptop_is_lost() {
     let tokens = [token(&thief, "user add helpdesk --role admin").await];
     let (again, directory) =
         (token(admin, "user add alice --role admin --again").await, company.sso.path("third"));
-    let login = Cli::with_operator_dir(&directory).json(&["login", &again]).await;
+    let login = Cli::with_user_dir(&directory).json(&["login", &again]).await;
     assert!(login["missing"].to_string().contains("If it is lost"), "{login}");
     let alice = User::in_directory("alice", directory).await;
     assert!(company.grant_findings(&["grant-mismatch"]).await.contains("previous personal key"));
@@ -262,7 +262,7 @@ async fn tokens_that_0_3_0_created_end_with_their_creator() {
     let test = "tokens_that_0_3_0_created_end_with_their_creator";
     let Some(release) = released::below(test, Level::new(10)).last() else { return };
     let mut fleet = BootstrappedFleet::prepare(loopback(1)).await;
-    let old = Cli::without_operator().with_program(&release.program);
+    let old = Cli::without_user().with_program(&release.program);
     let (host, key) = (&fleet.hosts[0], fleet.directory().join("keys/recovery.pub"));
     let mut init = old.command(&["fleet", "init", "--name", "home", "--listen", host.address()]);
     init.args(["--dir", text(host.directory()), "--recovery-key", text(&key)]);
@@ -272,7 +272,7 @@ async fn tokens_that_0_3_0_created_end_with_their_creator() {
     fleet.hosts[0].start_with_command(run);
     fleet.wait_until_serving().await;
     let leaver =
-        User::in_directory("leaver", enroll_operator(&fleet, "leaver", "admin", &[]).await).await;
+        User::in_directory("leaver", enroll_user(&fleet, "leaver", "admin", &[]).await).await;
     let tokens = [
         token(&leaver, "user add spare --role admin").await,
         token(&leaver, "cluster token create --count 2").await,

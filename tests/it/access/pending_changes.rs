@@ -3,7 +3,7 @@
 use proto_types::Code;
 use tests::BootstrappedFleet;
 
-use crate::access::enroll::{EnrolledAgent, cluster_token, enroll_operator, loopback, operate};
+use crate::access::enroll::{EnrolledAgent, cluster_token, enroll_user, loopback, operate};
 
 #[tests::simulated]
 async fn sabotage_by_one_admin_is_delayed_and_cancelable() {
@@ -11,15 +11,15 @@ async fn sabotage_by_one_admin_is_delayed_and_cancelable() {
     let token = cluster_token(&fleet, &["harbour"]).await;
     let agent = EnrolledAgent::in_directory(&fleet, "harbour");
     let _ = agent.enroll(&token, &[]).await.success();
-    let bob = enroll_operator(&fleet, "bob", "admin", &[]).await;
-    let ann = enroll_operator(&fleet, "ann", "operator", &[]).await;
+    let bob = enroll_user(&fleet, "bob", "admin", &[]).await;
+    let ann = enroll_user(&fleet, "ann", "operator", &[]).await;
     let refused = operate(&ann, &["cluster", "delete", "harbour"]).await;
     refused.assert_refused("no admin", Code::PermissionDenied, &["role admin"]);
     let asked = fleet.json(0, &["cluster", "delete", "harbour"]).await;
-    let act = asked["act"].as_u64().expect("a number").to_string();
-    let own = fleet.run_as_admin(0, &["pending", "approve", &act]).await;
+    let change_id = asked["act"].as_u64().expect("a number").to_string();
+    let own = fleet.run_as_admin(0, &["pending", "approve", &change_id]).await;
     own.assert_refused("the same admin", Code::PermissionDenied, &["another admin"]);
-    let approved = operate(&bob, &["pending", "approve", &act]).await.success().json();
+    let approved = operate(&bob, &["pending", "approve", &change_id]).await.success().json();
     assert!(approved["due"].is_string(), "{approved}");
     let listed = operate(&ann, &["pending", "list"]).await.success().json();
     assert_eq!(listed["delay_ms"], 72 * 3_600_000);
@@ -29,7 +29,7 @@ async fn sabotage_by_one_admin_is_delayed_and_cancelable() {
     let findings = fleet.json(0, &["finding", "list"]).await;
     let findings = findings.as_array().expect("a list").clone();
     assert!(findings.iter().any(|f| f["kind"] == "act-waits" && f["cluster"] == "harbour"));
-    let cancelled = fleet.json(0, &["pending", "cancel", &act]).await;
+    let cancelled = fleet.json(0, &["pending", "cancel", &change_id]).await;
     assert_eq!(cancelled["approved"], false);
     let listed = fleet.json(0, &["pending", "list"]).await;
     assert_eq!(listed["acts"].as_array().map(Vec::len), Some(0));
@@ -47,7 +47,7 @@ async fn sabotage_by_one_admin_is_delayed_and_cancelable() {
         .iter()
         .filter_map(|entry| entry["act"].as_str().map(str::to_owned))
         .collect();
-    for act in ["request-act", "approve-act", "cancel-act", "set-act-delay"] {
-        assert!(events.contains(act), "{act} in {events:?}");
+    for action in ["request-act", "approve-act", "cancel-act", "set-act-delay"] {
+        assert!(events.contains(action), "{action} in {events:?}");
     }
 }

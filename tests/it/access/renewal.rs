@@ -9,7 +9,7 @@ use tests::wait::{until, until_true};
 use tests::{BootstrappedFleet, Runbook, text};
 
 use crate::access::enroll::{
-    EnrolledAgent, cluster_token, enroll_operator, loopback, operate, operator_tls,
+    EnrolledAgent, cluster_token, enroll_user, loopback, operate, user_tls,
 };
 
 /// Certificates last only seconds here, so any client that still works must have renewed.
@@ -30,9 +30,9 @@ async fn renewal_of_all_certificates_needs_no_restart() {
     let token = fleet.token(1, &[]).await;
     let _ = fleet.join(1, &token).await.success();
     fleet.hosts[1].start();
-    let ann = enroll_operator(&fleet, "ann", "viewer", &[]).await;
+    let ann = enroll_user(&fleet, "ann", "viewer", &[]).await;
     let node = fleet.hosts[1].directory().join("tls/node.pem");
-    let files = [agent.tls().certificate, node, operator_tls(&ann).certificate];
+    let files = [agent.tls().certificate, node, user_tls(&ann).certificate];
     let first = files.clone().map(|path| std::fs::read(path).expect("a certificate"));
     let ends = first.clone().map(|pem| {
         let leaf = certificates_of(&pem).expect("certificates").remove(0);
@@ -57,7 +57,7 @@ async fn renewal_of_all_certificates_needs_no_restart() {
     })
     .await;
     let listed = fleet.json(0, &["operator", "list"]).await;
-    let names = listed.as_array().expect("a list").iter().map(|operator| &operator["name"]);
+    let names = listed.as_array().expect("a list").iter().map(|user| &user["name"]);
     assert_eq!(names.collect::<Vec<_>>(), ["admin", "ann"], "{listed}");
     let renewed = fleet.json(0, &["audit", "list"]).await;
     let renewed =
@@ -95,13 +95,13 @@ async fn certificates_expired_are_recovered_by_runbook() {
     agent.start().await;
     let _ = agent.backup().await.success();
     drop(agent.process.take());
-    let ann = enroll_operator(&fleet, "ann", "viewer", &[]).await;
+    let ann = enroll_user(&fleet, "ann", "viewer", &[]).await;
     assert!(fleet.hosts[0].stop().await.success());
 
     let directory = fleet.hosts[0].directory().to_owned();
     let at = |name: &str| directory.join("tls").join(name);
     let node = TlsFiles { ca: at("ca.pem"), certificate: at("node.pem"), key: at("node.key") };
-    let all = [node, fleet.admin(), agent.tls(), operator_tls(&ann)];
+    let all = [node, fleet.admin(), agent.tls(), user_tls(&ann)];
     for files in &all {
         reissue_short_lived(&fleet, files);
     }
@@ -113,10 +113,10 @@ async fn certificates_expired_are_recovered_by_runbook() {
     std::fs::create_dir_all(&host).expect("a directory");
     Runbook::link_coordinator_dir(&host, &directory);
     let mut page = Runbook::for_new_hosts(&host, "certificates-ended.md");
-    let operator = fleet.operator();
-    let variables = [("OPERATOR", text(&operator)), ("NAME", "ann"), ("CLUSTER", "harbour")];
+    let user_dir = fleet.user_dir();
+    let variables = [("OPERATOR", text(&user_dir)), ("NAME", "ann"), ("CLUSTER", "harbour")];
     page.run_in(&host, &variables).await;
-    until_true("the fleet serves", async || operate(&operator, &["status"]).await.exit == 0).await;
+    until_true("the fleet serves", async || operate(&user_dir, &["status"]).await.exit == 0).await;
     let seen = page.run_in(&host, &variables).await;
     assert!(seen.contains("coordinator-1"), "{seen}");
     let token_of = |printed: &str| {
@@ -125,7 +125,7 @@ async fn certificates_expired_are_recovered_by_runbook() {
     };
     let token = token_of(&page.run_in(&host, &variables).await);
     let enrolled = ["operator", "enroll", &token, "--dir", text(&ann)];
-    assert_eq!(Cli::without_operator().run(&enrolled).await.success().json()["again"], true);
+    assert_eq!(Cli::without_user().run(&enrolled).await.success().json()["again"], true);
     let _ = operate(&ann, &["status"]).await.success();
     let token = token_of(&page.run_in(&host, &variables).await);
     page.finish();
@@ -136,7 +136,7 @@ async fn certificates_expired_are_recovered_by_runbook() {
 
     // The recovery key also renews the CA, using the replicated state if the first coordinator's
     // key file is missing.
-    let stopped = Cli::without_operator();
+    let stopped = Cli::without_user();
     let seed = fleet.directory().join("keys/recovery.key");
     let config = directory.join("coordinator.toml");
     let renew = ["fleet", "renew", "--config", text(&config), "--recovery-key", text(&seed)];

@@ -13,7 +13,7 @@ use tonic::Status;
 use tonic_prost::ProstCodec;
 
 use crate::access::enroll::{
-    EnrolledAgent, cluster_token, enroll_operator, loopback, operate, operator_tls,
+    EnrolledAgent, cluster_token, enroll_user, loopback, operate, user_tls,
 };
 
 /// Opens a health watch stream, which never ends on its own.
@@ -61,12 +61,10 @@ async fn agent_of_an_unknown_cluster(fleet: &BootstrappedFleet, address: &str) {
 async fn revoke_ends_open_streams_and_every_new_request() {
     let mut fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
     let address = fleet.hosts[0].address().to_owned();
-    let bob = enroll_operator(&fleet, "bob", "admin", &[]).await;
-    let ann = enroll_operator(&fleet, "ann", "viewer", &[]).await;
-    let (of_bob, of_ann) = (
-        TestPrincipal::from_files(&operator_tls(&bob)),
-        TestPrincipal::from_files(&operator_tls(&ann)),
-    );
+    let bob = enroll_user(&fleet, "bob", "admin", &[]).await;
+    let ann = enroll_user(&fleet, "ann", "viewer", &[]).await;
+    let (of_bob, of_ann) =
+        (TestPrincipal::from_files(&user_tls(&bob)), TestPrincipal::from_files(&user_tls(&ann)));
     let (cut, stays) = (watch(&of_bob, &address).await, watch(&of_ann, &address).await);
     let own = operate(&bob, &["operator", "revoke", "bob"]).await;
     own.assert_refused("oneself", Code::Conflict, &["your own"]);
@@ -123,8 +121,8 @@ async fn revoke_ends_open_streams_and_every_new_request() {
     let again = agent.enroll(&token, &[]).await.success().json();
     assert_eq!(again["again"], true);
     let _ = agent.log().wait_for("certificate_taken_over", |_| true).await;
-    let point = agent.backup().await.success().json();
-    assert_eq!(point["sequence"], 2, "{point}");
+    let backup = agent.backup().await.success().json();
+    assert_eq!(backup["sequence"], 2, "{backup}");
     assert_eq!(is_revoked().await, false);
     // A revocation is part of the replicated state, so it survives a coordinator restart.
     assert!(fleet.hosts[0].stop().await.success());
@@ -139,9 +137,8 @@ async fn revoke_through_one_coordinator_ends_streams_on_all_others() {
     for host in [1, 2] {
         fleet.join_and_promote(host).await;
     }
-    let bob = TestPrincipal::from_files(&operator_tls(
-        &enroll_operator(&fleet, "bob", "viewer", &[]).await,
-    ));
+    let bob =
+        TestPrincipal::from_files(&user_tls(&enroll_user(&fleet, "bob", "viewer", &[]).await));
     let addresses: Vec<String> = fleet.hosts.iter().map(|host| host.address().to_owned()).collect();
     let mut open = Vec::new();
     for address in &addresses {

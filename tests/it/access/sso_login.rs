@@ -80,7 +80,7 @@ impl SsoFleet {
 
     /// Returns the CLI of a machine, which has its own operator directory.
     fn machine(&self, name: &str) -> Cli {
-        Cli::with_operator_dir(&self.path(name))
+        Cli::with_user_dir(&self.path(name))
     }
 
     /// Logs in on a machine that has a browser.
@@ -216,7 +216,7 @@ async fn failed_logins_change_nothing(it: &SsoFleet, ann: &Cli) {
     ann.json(&["cluster", "list"]).await;
     it.provider.control("user", json!({ "name": "ann", "groups": ["platform"] })).await;
 
-    let (admin, new) = (Cli::with_operator_dir(&it.fleet.operator()), it.machine("new"));
+    let (admin, new) = (Cli::with_user_dir(&it.fleet.user_dir()), it.machine("new"));
     for (machine, flags, code, cause) in [
         (&admin, &[it.profile.as_str()][..], Code::AlreadyExists, "--user-dir"),
         (&new, &[], Code::InvalidArgument, "profile is missing"),
@@ -238,7 +238,7 @@ async fn revocation_blocks_the_user(it: &SsoFleet, bob: &Cli, name: &str) {
     let users = it.fleet.json(0, &["user", "list"]).await;
     let listed = users.as_array().unwrap().iter().find(|user| user["name"] == name).unwrap();
     assert!(listed["state"] == "revoked" && listed["sso_identity"] == "bob", "{users}");
-    let admin = Cli::with_operator_dir(&it.fleet.operator());
+    let admin = Cli::with_user_dir(&it.fleet.user_dir());
     let list = async |width| terminal::output(&admin, &["user", "list"], width).await;
     assert!(terminal::same_rows(list).await.unwrap().contains("SSO IDENTITY"));
 

@@ -103,14 +103,14 @@ async fn sso_admin_is_limited_to_the_allowlist() {
     assert_refused("a review", result, Code::PermissionDenied, &[NEEDS_TOKEN]);
 
     // Two SSO admins do not satisfy the second-admin rule.
-    let acts = |caller: &TestPrincipal| ActsClient::new(caller.channel(address));
+    let changes = |caller: &TestPrincipal| ActsClient::new(caller.channel(address));
     let request = v1::RequestActRequest { delete_cluster: "harbour".into(), ..Default::default() };
-    let act = acts(&ann.principal).request_act(request).await.answer().unwrap().act;
-    let decision = |approve| v1::DecideActRequest { act, approve, write_id: None };
-    let result = acts(&bob.principal).decide_act(decision(true)).await.answer();
+    let change_id = changes(&ann.principal).request_act(request).await.answer().unwrap().act;
+    let decision = |approve| v1::DecideActRequest { act: change_id, approve, write_id: None };
+    let result = changes(&bob.principal).decide_act(decision(true)).await.answer();
     assert_refused("an approval", result, Code::PermissionDenied, &[NEEDS_TOKEN]);
-    assert!(acts(&admin).decide_act(decision(true)).await.answer().unwrap().due_ms > 0);
-    acts(&bob.principal).decide_act(decision(false)).await.answer().unwrap();
+    assert!(changes(&admin).decide_act(decision(true)).await.answer().unwrap().due_ms > 0);
+    changes(&bob.principal).decide_act(decision(false)).await.answer().unwrap();
 }
 
 async fn tokens_and_revocations_are_restricted(
@@ -119,7 +119,7 @@ async fn tokens_and_revocations_are_restricted(
     address: &str,
 ) {
     let [mut user, mut admin] = [user, admin].map(|it| EnrolmentClient::new(it.channel(address)));
-    for (number, cluster, operator, again, is_allowed) in [
+    for (number, cluster, name, again, is_allowed) in [
         (1_u8, "new", "", false, true),
         (2, "", "", false, true),
         (3, "harbour", "", true, false),
@@ -128,7 +128,7 @@ async fn tokens_and_revocations_are_restricted(
         let request = v1::CreateEnrolTokenRequest {
             token_hash: vec![number; 32].into(),
             cluster: cluster.into(),
-            operator: operator.into(),
+            operator: name.into(),
             role: "viewer".into(),
             again,
             count: 1,
@@ -146,10 +146,10 @@ async fn tokens_and_revocations_are_restricted(
             }
         }
     }
-    for (cluster, operator) in [("harbour", ""), ("", "admin")] {
-        let (cluster, operator) = (cluster.into(), operator.into());
+    for (cluster, name) in [("harbour", ""), ("", "admin")] {
+        let (cluster, name) = (cluster.into(), name.into());
         let result =
-            user.revoke(v1::RevokeRequest { cluster, operator, ..Default::default() }).await;
+            user.revoke(v1::RevokeRequest { cluster, operator: name, ..Default::default() }).await;
         assert_refused("a revocation", result.answer(), Code::PermissionDenied, &[NEEDS_TOKEN]);
     }
 }

@@ -7,11 +7,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use agent::backup::BackupRequest;
-use point::export::{ExportPointStore, write_export};
-use point::keys::pin_store::KnownHeads;
-use point::opened::OpenedPoint;
-use point::point_store::PointSelector;
-use point::progress::{NoProgress, Phase, Progress, ProgressEvent};
+use backup::export::{ExportBackupStore, write_export};
+use backup::keys::pin_store::KnownHeads;
+use backup::opened::OpenedBackup;
+use backup::progress::{NoProgress, Phase, Progress, ProgressEvent};
+use backup::store::BackupSelector;
 use prost::Message;
 use proto::v1;
 use proto_types::{BundleId, Code, SignedHeader};
@@ -71,8 +71,8 @@ async fn backup_touched_files_are_read_and_still_unchanged() {
     tree::mode(&source, "big", 0o400);
     story.age_files();
     story.take_calls();
-    let point = story.backup().await;
-    assert!(point.unchanged);
+    let backup = story.backup().await;
+    assert!(backup.unchanged);
     assert!(!story.take_calls().contains_key("UploadBundle"));
 }
 
@@ -117,8 +117,8 @@ async fn backup_continues_after_cache_loss_or_damage() {
 async fn backup_of_an_empty_directory_has_no_config_bundle() {
     let mut story = AgentFixture::begin().await;
     story.age_files();
-    let point = story.backup().await;
-    assert_eq!(point.items, 1);
+    let backup = story.backup().await;
+    assert_eq!(backup.items, 1);
     assert_eq!(story.catalog_entry(1).await.bundles.len(), 3);
     let copy = story.path("copy");
     story.restore(1, &copy).await;
@@ -149,8 +149,8 @@ async fn invariant_b4_secrets_stay_in_the_key_bundle() {
     let old = story.path("old");
     story.restore(1, &old).await;
     assert_eq!(std::fs::read(old.join("secrets/unseal.key")).unwrap(), b"s3cr3t-unseal-share");
-    let point = story.open(2).await;
-    let shown = point::inspect::show(&point);
+    let backup = story.open(2).await;
+    let shown = backup::inspect::show(&backup);
     let secret: Vec<&str> =
         shown.iter().filter(|item| item.secret).map(|item| item.path.as_str()).collect();
     assert_eq!(secret, ["secrets/other.key", "secrets/unseal.key"]);
@@ -242,19 +242,19 @@ async fn backup_raises_and_clears_findings_for_skipped_files() {
     let fifo = source.join("secret-name-of-a-fifo");
     rustix::fs::mknodat(rustix::fs::CWD, &fifo, rustix::fs::FileType::Fifo, 0o600.into(), 0)
         .unwrap();
-    let point = story.backup().await;
+    let backup = story.backup().await;
     let findings = story.findings().await;
     let found = &findings[&("source-special-file".to_owned(), "directory".to_owned())];
     assert_eq!(found.message, "1 FIFO, socket or device was skipped");
     assert!(!format!("{findings:?}").contains("secret-name"), "K1");
-    assert_eq!(point.proofs[0].state(), proto::v1::ProofState::Proved);
+    assert_eq!(backup.proofs[0].state(), proto::v1::ProofState::Proved);
     std::fs::remove_file(fifo).unwrap();
     // A restarted agent also clears findings that it does not remember, including those of a
     // renamed source.
     let old =
         v1::Finding { kind: "source-unreadable".into(), subject: "before".into(), ..found.clone() };
     let request =
-        v1::ReportFindingsRequest { epoch: point.epoch, raise: vec![old], ..Default::default() };
+        v1::ReportFindingsRequest { epoch: backup.epoch, raise: vec![old], ..Default::default() };
     story.agent.backup(&story.fleet.address(1)).report_findings(request).await.unwrap();
     assert_eq!(story.findings().await.len(), 2);
     story.start_agent();
@@ -294,8 +294,8 @@ async fn backup_of_parent_directory_excludes_agent_state() {
     story.start_agent();
     tree::write(&story.source(), "file", b"kept");
     story.backup().await;
-    let point = story.open(1).await;
-    let items = point.manifest().items.iter().filter(|item| item.key.source == "above");
+    let backup = story.open(1).await;
+    let items = backup.manifest().items.iter().filter(|item| item.key.source == "above");
     let paths = items.map(|item| String::from_utf8_lossy(&item.key.path).into_owned());
     let paths: Vec<String> = paths.collect();
     assert!(paths.contains(&"source/file".to_owned()), "{paths:?}");
@@ -317,8 +317,8 @@ async fn invariant_b4_data_key_rotation_keeps_the_old_key() {
     story.age_files();
     let third = story.backup().await;
     assert_ne!(third.key_bundle_id, first.key_bundle_id);
-    for (point, data_keys) in [(first, 1), (third, 2)] {
-        let file = story.bundle_file(&point.key_bundle_id).await;
+    for (backup, data_keys) in [(first, 1), (third, 2)] {
+        let file = story.bundle_file(&backup.key_bundle_id).await;
         let signed = SignedHeader::from_tail(&file, file.len() as u64).unwrap();
         assert_eq!(signed.header().dek_ids.len(), data_keys);
     }
@@ -355,7 +355,7 @@ async fn a_reader_renews_its_lease_until_it_is_dropped() {
     tree::write(&story.source(), "file", b"content");
     story.backup().await;
     story.proxy.rewrite("OpenReadLease", |lease: &mut v1::OpenReadLeaseResponse| lease.ttl_ms = 60);
-    let store = story.store(PointSelector::Newest).await;
+    let store = story.store(BackupSelector::Newest).await;
     let opened = &story.proxy.take_traffic()["OpenReadLease"];
     let asked_ms = v1::OpenReadLeaseRequest::decode(&opened.last_request[..]).unwrap().ttl_ms;
     assert!((60_000..=600_000).contains(&asked_ms), "minutes, and not {asked_ms} ms");
@@ -389,7 +389,7 @@ async fn a_cancelled_reader_releases_its_lease() {
     tokio::select! {
         biased;
         () = requested.notified() => {}
-        _ = story.store(PointSelector::Newest) => panic!("the reader was not cancelled"),
+        _ = story.store(BackupSelector::Newest) => panic!("the reader was not cancelled"),
     }
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert!(story.take_calls().contains_key("EndReadLease"));
@@ -414,8 +414,8 @@ async fn invariant_k3_agent_detects_lost_acknowledged_backups() {
     std::fs::rename(&old_data, &data).unwrap();
     story.fleet.start_node(1).await;
     story.start_agent();
-    let point = story.backup().await;
-    assert_eq!(point.sequence, 2, "backups continue");
+    let backup = story.backup().await;
+    assert_eq!(backup.sequence, 2, "backups continue");
     let found = story.findings().await.keys().cloned().collect::<Vec<_>>();
     assert_eq!(found, [("head-rolled-back".to_owned(), String::new())]);
     tree::write(&story.source(), "file", b"four");
@@ -443,21 +443,21 @@ async fn invariant_k3_unchanged_backup_requires_a_valid_signature() {
     let later = v1::Point { taken_ms: good.taken_ms + 60_000, ..good.clone() };
     let repeated = v1::Point { sequence: 3, ..good.clone() };
     let silent = v1::Point { statement_signature: bytes::Bytes::new(), ..good.clone() };
-    for (what, point, code) in [
+    for (what, backup, code) in [
         ("a flipped bit", forged, Code::BadSignature),
         ("another time", later, Code::BadSignature),
         ("another number", repeated, Code::BadSignature),
         ("no signature", silent, Code::Rollback),
     ] {
         story.reset_proxy();
-        story.rewrite_backup(2, move |real| *real = point.clone());
+        story.rewrite_backup(2, move |real| *real = backup.clone());
         // The coordinator would not grant a lease on the backup with the forged number.
         let lease = v1::OpenReadLeaseResponse { lease_id: vec![9; 16].into(), ttl_ms: 60_000 };
         story.proxy.respond("OpenReadLease", move |()| Some(Ok(lease.clone())));
-        let selector = PointSelector::Newest;
+        let selector = BackupSelector::Newest;
         let store = story.store(selector).await;
         let opened =
-            OpenedPoint::open(store, &story.kek(), &mut KnownHeads::in_memory(), &story.env).await;
+            OpenedBackup::open(store, &story.kek(), &mut KnownHeads::in_memory(), &story.env).await;
         assert_eq!(opened.err().map(|error| error.code()), Some(code), "{what}");
         // The agent does not build on the forged backup either.
         story.start_agent();
@@ -468,9 +468,9 @@ async fn invariant_k3_unchanged_backup_requires_a_valid_signature() {
 
 /// Returns whether a backup lists every bundle that its manifest references.
 async fn lists_all(story: &AgentFixture, sequence: u64) -> bool {
-    let point = story.open(sequence).await;
-    let listed: Vec<BundleId> = point.info().bundles.iter().map(|entry| entry.id).collect();
-    point.manifest().config_bundles().iter().all(|id| listed.contains(id))
+    let backup = story.open(sequence).await;
+    let listed: Vec<BundleId> = backup.info().bundles.iter().map(|entry| entry.id).collect();
+    backup.manifest().config_bundles().iter().all(|id| listed.contains(id))
 }
 
 #[tests::second_tier(flavor = "multi_thread")]
@@ -502,23 +502,23 @@ async fn backup_lists_the_bundle_of_a_reappearing_file() {
     let manifest = story.open(3).await.manifest().clone();
     let item = manifest.items.iter().find(|item| item.key.path == b"f0").unwrap();
     let (forgotten, _) = item.content[0].config_blob().unwrap();
-    story.rewrite_backup(5, move |point| {
-        point.bundles.retain(|bundle| bundle.bundle_id != forgotten.as_bytes()[..]);
+    story.rewrite_backup(5, move |backup| {
+        backup.bundles.retain(|bundle| bundle.bundle_id != forgotten.as_bytes()[..]);
     });
     assert!(third.sequence == 3 && !lists_all(&story, 5).await);
     let there = story.path("there");
     story.restore(5, &there).await;
     tree::assert_equal(&source, &there);
     let file = story.path("point.srx");
-    let store = story.store(PointSelector::Newest).await;
+    let store = story.store(BackupSelector::Newest).await;
     write_export(&store, &file, &story.env, Arc::new(NoProgress)).await.unwrap();
-    let store = ExportPointStore::open(&file, &story.env).await.unwrap();
+    let store = ExportBackupStore::open(&file, &story.env).await.unwrap();
     let mut heads = KnownHeads::in_memory();
     let exported =
-        OpenedPoint::open(Arc::new(store), &story.kek(), &mut heads, &story.env).await.unwrap();
+        OpenedBackup::open(Arc::new(store), &story.kek(), &mut heads, &story.env).await.unwrap();
     assert_eq!(exported.lost(), ["f0"]);
     // Every listed bundle is intact, but the backup is not.
-    let verified = point::inspect::verify_with_key(&exported, &heads, Arc::new(NoProgress)).await;
+    let verified = backup::inspect::verify_with_key(&exported, &heads, Arc::new(NoProgress)).await;
     let error = verified.unwrap_err();
     assert_eq!(error.code(), Code::Damaged, "{error}");
     assert!(error.to_string().contains("1 item is missing, including f0"), "{error}");
@@ -565,14 +565,14 @@ async fn backup_includes_files_renamed_while_it_runs() {
     }
     let renaming = RenameDuringBackup { source: source.clone(), is_done: AtomicBool::new(false) };
     let engine = story.engine.as_mut().unwrap();
-    let point = engine.run(BackupRequest::default(), Arc::new(renaming)).await.unwrap();
+    let backup = engine.run(BackupRequest::default(), Arc::new(renaming)).await.unwrap();
     engine.wait_for_caching().await;
-    assert!(source.join("u/w/two").exists() && point.sequence > 1);
+    assert!(source.join("u/w/two").exists() && backup.sequence > 1);
     let back = story.path("back");
-    story.restore(point.sequence, &back).await;
+    story.restore(backup.sequence, &back).await;
     tree::assert_equal(&source, &back);
-    let proved = i32::from(v1::ProofState::Proved);
-    assert!(point.proofs.iter().all(|proof| proof.state == proved), "{point:?}");
+    let complete = i32::from(v1::ProofState::Proved);
+    assert!(backup.proofs.iter().all(|status| status.state == complete), "{backup:?}");
     let changed = ("source-changed-while-read".to_owned(), "directory".to_owned());
     assert!(!story.findings().await.contains_key(&changed));
 }
@@ -592,10 +592,10 @@ async fn of_a_single_large_file_only_changes_are_uploaded() {
         bytes.splice(..changed * MIB, tree::noise(changed * MIB, seed));
         bytes.push(b'x');
         tree::write(&story.source(), "db", &bytes);
-        let point = story.backup().await;
-        sent.push(point.added_bytes / MIB as u64);
+        let backup = story.backup().await;
+        sent.push(backup.added_bytes / MIB as u64);
         let copy = story.path(&format!("copy-{seed}"));
-        story.restore(point.sequence, &copy).await;
+        story.restore(backup.sequence, &copy).await;
         tree::assert_equal(&story.source(), &copy);
     }
     assert_eq!(sent, [0, 5, 1, 0]);

@@ -12,16 +12,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use agent::backup::{BackupError, BackupRequest, Engine};
 use agent::config::Config;
 use agent::state_dir::StateDir;
-use bytes::Bytes;
-use point::keys::pin_store::KnownHeads;
-use point::patterns::Patterns;
-use point::point_store::{FleetPointStore, PointSelector, SharedStore};
-use point::progress::NoProgress;
-use point::restore::{
+use backup::keys::pin_store::KnownHeads;
+use backup::patterns::Patterns;
+use backup::progress::NoProgress;
+use backup::restore::{
     ConflictPolicy, PlanTotals, PlannedItemView, RestoreError, RestoreOptions, RestorePlan,
     RestoreRun, RestoreTarget,
 };
-use point::{DecryptionKey, OpenedPoint};
+use backup::store::{BackupSelector, FleetBackupStore, SharedStore};
+use backup::{DecryptionKey, OpenedBackup};
+use bytes::Bytes;
 use proto::env::Env;
 use proto::fleet_client::{FleetClient, RetryPolicy};
 use proto::identity::{Principal, Role};
@@ -87,7 +87,7 @@ impl AgentFixture {
         std::fs::write(temp.path().join("recovery.key"), recovery.to_text().as_bytes()).unwrap();
         std::fs::write(temp.path().join("recovery.pub"), recovery.public().to_text()).unwrap();
         let report = agent::init(&temp.path().join("state"), &*env.random).unwrap();
-        let (admin, address) = (fleet.operator(Role::Admin), fleet.address(1));
+        let (admin, address) = (fleet.user(Role::Admin), fleet.address(1));
         let request = v1::RegisterClusterRequest {
             write_id: Some(admin.write_id()),
             name: CLUSTER_NAME.to_owned(),
@@ -143,8 +143,8 @@ impl AgentFixture {
         sequence: u64,
         change: impl Fn(&mut v1::Point) + Clone + Send + 'static,
     ) {
-        let rewrite = move |point: &mut Option<v1::Point>| {
-            point.iter_mut().filter(|point| point.sequence == sequence).for_each(&change);
+        let rewrite = move |backup: &mut Option<v1::Point>| {
+            backup.iter_mut().filter(|backup| backup.sequence == sequence).for_each(&change);
         };
         let rewrite_head = rewrite.clone();
         self.rewrite_session(move |session| rewrite_head(&mut session.head));
@@ -276,7 +276,7 @@ impl AgentFixture {
     pub(crate) fn start_agent_with(&mut self, config: Config) {
         self.engine = None;
         let state_dir = StateDir::open(&self.path("state"), &*self.env.random).unwrap();
-        let recovery = point::files::load_recovery_public(&self.path("recovery.pub")).unwrap();
+        let recovery = backup::files::load_recovery_public(&self.path("recovery.pub")).unwrap();
         let client = self.client(&self.agent, config.coordinators.clone());
         let engine = Engine::new(config, self.env.clone(), state_dir, client, recovery);
         self.engine = Some(engine.unwrap());
@@ -295,9 +295,9 @@ impl AgentFixture {
         self.try_backup(false).await.unwrap()
     }
 
-    pub(crate) async fn store(&self, selector: PointSelector) -> SharedStore {
+    pub(crate) async fn store(&self, selector: BackupSelector) -> SharedStore {
         let client = self.client(&self.admin, vec![self.user_address.clone()]);
-        let store = FleetPointStore::open(client, CLUSTER_NAME, selector, ReadPurpose::Restore);
+        let store = FleetBackupStore::open(client, CLUSTER_NAME, selector, ReadPurpose::Restore);
         Arc::new(store.await.unwrap())
     }
 
@@ -308,20 +308,20 @@ impl AgentFixture {
         DecryptionKey::from_recovery_file(&self.path("recovery.key")).unwrap()
     }
 
-    pub(crate) async fn open(&self, sequence: u64) -> OpenedPoint {
-        let selector = PointSelector::Sequence(proto_types::Sequence::new(sequence));
+    pub(crate) async fn open(&self, sequence: u64) -> OpenedBackup {
+        let selector = BackupSelector::Sequence(proto_types::Sequence::new(sequence));
         let store = self.store(selector).await;
-        OpenedPoint::open(store, &self.kek(), &mut KnownHeads::in_memory(), &self.env)
+        OpenedBackup::open(store, &self.kek(), &mut KnownHeads::in_memory(), &self.env)
             .await
             .unwrap()
     }
 
     pub(crate) async fn restore(&self, sequence: u64, to: &Path) -> TestRestoreSummary {
-        let point = self.open(sequence).await;
-        let summary = restore(&point, &options(to)).await.unwrap();
+        let backup = self.open(sequence).await;
+        let summary = restore(&backup, &options(to)).await.unwrap();
         // The release must not appear among the calls of the caller's next step.
-        let lease = point.store().lease().unwrap().clone();
-        drop(point);
+        let lease = backup.store().lease().unwrap().clone();
+        drop(backup);
         tests::wait::until_true("the lease is released", async || lease.is_released()).await;
         summary
     }
@@ -363,11 +363,11 @@ pub(crate) fn options(to: &Path) -> TestRestoreOptions {
 }
 
 pub(crate) async fn plan<'p>(
-    point: &'p OpenedPoint,
+    backup: &'p OpenedBackup,
     options: &TestRestoreOptions,
 ) -> RestorePlan<'p> {
     let directory = DirectoryTarget { to: options.to.clone() };
-    RestorePlan::of(vec![Box::new(directory.plan_files(point, &options.request).await.unwrap())])
+    RestorePlan::of(vec![Box::new(directory.plan_files(backup, &options.request).await.unwrap())])
 }
 
 pub(crate) fn lines<'a>(plan: &'a RestorePlan<'_>) -> Vec<PlannedItemView<'a>> {
@@ -379,12 +379,12 @@ pub(crate) fn run() -> RestoreRun<'static> {
 }
 
 pub(crate) async fn restore(
-    point: &OpenedPoint,
+    backup: &OpenedBackup,
     options: &TestRestoreOptions,
 ) -> Result<TestRestoreSummary, RestoreError> {
     let targets: [Box<dyn RestoreTarget>; 1] =
         [Box::new(DirectoryTarget { to: options.to.clone() })];
-    let mut plan = RestorePlan::make(point, &options.request, &targets).await?;
+    let mut plan = RestorePlan::make(backup, &options.request, &targets).await?;
     let report = plan.execute(&run()).await?.remove(0);
     assert_eq!(report.problem(), None, "{report:?}");
     Ok(TestRestoreSummary {

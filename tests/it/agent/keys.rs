@@ -8,11 +8,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use agent::backup::{BackupError, BackupRequest, Engine};
+use backup::keys::pin_store::KnownHeads;
+use backup::progress::{Phase, Progress, ProgressEvent};
+use backup::store::BackupSelector;
+use backup::{DecryptionKey, OpenedBackup};
 use bundle::Kek;
-use point::keys::pin_store::KnownHeads;
-use point::point_store::PointSelector;
-use point::progress::{Phase, Progress, ProgressEvent};
-use point::{DecryptionKey, OpenedPoint};
 use proto::v1;
 use proto_types::Code;
 use proto_types::env::SystemRandom;
@@ -79,11 +79,11 @@ async fn request_rotation(story: &AgentFixture, dek: bool) {
 
 /// Asserts that the stored KEK restores the newest backup, and that its keyring decrypts every
 /// older backup.
-async fn assert_every_point_decrypts(story: &AgentFixture) {
-    let newest = story.store(PointSelector::Newest).await;
-    let sequence = newest.point().sequence.get();
+async fn assert_every_backup_decrypts(story: &AgentFixture) {
+    let newest = story.store(BackupSelector::Newest).await;
+    let sequence = newest.backup().sequence.get();
     let opened =
-        OpenedPoint::open(newest, &story.kek(), &mut KnownHeads::in_memory(), &story.env).await;
+        OpenedBackup::open(newest, &story.kek(), &mut KnownHeads::in_memory(), &story.env).await;
     let opened = opened.unwrap();
     let to = story.path(&format!("newest-{sequence}"));
     let _ = std::fs::remove_dir_all(&to);
@@ -91,10 +91,10 @@ async fn assert_every_point_decrypts(story: &AgentFixture) {
     tree::assert_equal(&story.source(), &to);
     let opener = DecryptionKey::Keyring(opened.keyring().clone());
     for sequence in 1..=sequence {
-        let selector = PointSelector::Sequence(proto_types::Sequence::new(sequence));
+        let selector = BackupSelector::Sequence(proto_types::Sequence::new(sequence));
         let store = story.store(selector).await;
         let older =
-            OpenedPoint::open(store, &opener, &mut KnownHeads::in_memory(), &story.env).await;
+            OpenedBackup::open(store, &opener, &mut KnownHeads::in_memory(), &story.env).await;
         assert!(older.is_ok(), "point {sequence}: {:?}", older.err().map(|e| e.to_string()));
     }
 }
@@ -127,12 +127,12 @@ async fn invariant_b4_manually_replaced_kek_decrypts_next_backup() {
         write_source(&story, &format!("changed {number}"));
         let (path, text) = (kek_path(&story), Kek::generate(&SystemRandom).to_text().to_string());
         let written = text.clone();
-        let point =
+        let backup =
             backup_with(&mut story.engine, phase, move || std::fs::write(&path, &written).unwrap())
                 .await;
-        point.unwrap();
+        backup.unwrap();
         assert_eq!(std::fs::read_to_string(kek_path(&story)).unwrap(), text, "it is kept");
-        assert_every_point_decrypts(&story).await;
+        assert_every_backup_decrypts(&story).await;
     }
     let key = ("store-secret-changed".to_owned(), String::new());
     assert!(story.findings().await.contains_key(&key));
@@ -146,7 +146,7 @@ async fn invariant_b4_kek_lost_during_upload_is_regenerated() {
     backup_with(&mut story.engine, Phase::Uploading, move || std::fs::remove_file(&path).unwrap())
         .await
         .unwrap();
-    assert_every_point_decrypts(&story).await;
+    assert_every_backup_decrypts(&story).await;
 }
 
 #[tests::simulated]
@@ -154,17 +154,17 @@ async fn invariant_b4_rotation_requested_mid_backup_applies_next() {
     let mut story = with_first_backup().await;
     let before = std::fs::read_to_string(kek_path(&story)).unwrap();
     write_source(&story, "second");
-    let point = backup_suspended_for(&mut story, Phase::Sealing, async |story| {
+    let backup = backup_suspended_for(&mut story, Phase::Sealing, async |story| {
         request_rotation(story, true).await;
     });
-    let point = point.await.unwrap();
-    assert_eq!(point.sequence, 3, "the order is fulfilled at once, with a point of its own");
-    assert!(!point.unchanged);
+    let backup = backup.await.unwrap();
+    assert_eq!(backup.sequence, 3, "the order is fulfilled at once, with a point of its own");
+    assert!(!backup.unchanged);
     assert_ne!(std::fs::read_to_string(kek_path(&story)).unwrap(), before);
     assert!(!story.path("state/kek.next").exists());
     let done = story.key_status().await.orders.unwrap();
     assert_eq!((done.kek_done, done.dek_done), (1, 1));
-    assert_every_point_decrypts(&story).await;
+    assert_every_backup_decrypts(&story).await;
     assert!(story.backup().await.unchanged, "once ordered, once done");
 }
 
@@ -183,7 +183,7 @@ async fn data_key_rotates_after_thirty_days() {
     assert_eq!(key_bundles[0], key_bundles[1], "a key of 29 days is in use");
     assert_ne!(key_bundles[1], key_bundles[2], "one of 31 days has a successor");
     assert_eq!(key_bundles[2], key_bundles[3]);
-    assert_every_point_decrypts(&story).await;
+    assert_every_backup_decrypts(&story).await;
 }
 
 /// A drill or an automatic restore holds the keyring for as long as it runs.
@@ -197,10 +197,10 @@ async fn keys_rotate_while_a_drill_uses_them() {
     let rotated = story.open(second.sequence).await.keyring().clone();
     assert_ne!(rotated.current_dek(), held.current_dek());
     assert_ne!(rotated.kek_generation(), held.kek_generation());
-    assert_every_point_decrypts(&story).await;
-    let first = story.store(PointSelector::Sequence(proto_types::Sequence::new(1))).await;
+    assert_every_backup_decrypts(&story).await;
+    let first = story.store(BackupSelector::Sequence(proto_types::Sequence::new(1))).await;
     let (key, mut heads) = (DecryptionKey::Keyring(held), KnownHeads::in_memory());
-    OpenedPoint::open(first, &key, &mut heads, &story.env).await.unwrap();
+    OpenedBackup::open(first, &key, &mut heads, &story.env).await.unwrap();
 }
 
 /// Another agent becomes active just before this one commits a rotated KEK. The rotation has no
@@ -215,13 +215,13 @@ async fn invariant_b4_fenced_agent_changes_no_key() {
         backup_suspended_for(&mut story, Phase::Uploading, AgentFixture::activate_other_agent);
     assert_eq!(fenced.await.unwrap_err().code(), Code::StaleEpoch);
     assert_eq!(std::fs::read_to_string(kek_path(&story)).unwrap(), before);
-    assert_every_point_decrypts(&story).await;
+    assert_every_backup_decrypts(&story).await;
     // After a restart, the older agent is active again and finishes the prepared rotation.
     story.start_agent();
     story.backup().await;
     assert_ne!(std::fs::read_to_string(kek_path(&story)).unwrap(), before);
     assert!(!story.path("state/kek.next").exists());
-    assert_every_point_decrypts(&story).await;
+    assert_every_backup_decrypts(&story).await;
 }
 
 /// A rotation is committed, but the response is lost or the agent crashes before it promotes the
@@ -236,23 +236,23 @@ async fn invariant_b4_crash_before_kek_promotion_loses_no_key() {
     assert!(story.try_backup(false).await.is_err(), "the answer is lost for good");
     assert_eq!(story.backups().await.len(), 2, "and the point is there");
     story.reset_proxy();
-    assert_every_point_decrypts(&story).await;
+    assert_every_backup_decrypts(&story).await;
     story.backup().await;
     let after = std::fs::read_to_string(kek_path(&story)).unwrap();
     assert_ne!(after, before);
-    assert_every_point_decrypts(&story).await;
+    assert_every_backup_decrypts(&story).await;
 
     // Recreate the files left by a crash right after the acknowledgment.
     story.engine = None;
     std::fs::rename(kek_path(&story), story.path("state/kek.next")).unwrap();
     std::fs::write(kek_path(&story), &before).unwrap();
-    let points = story.backups().await.len();
+    let backups = story.backups().await.len();
     story.start_agent();
     assert!(story.backup().await.unchanged, "nothing has to be sealed for it");
-    assert_eq!(story.backups().await.len(), points + 1);
+    assert_eq!(story.backups().await.len(), backups + 1);
     assert_eq!(std::fs::read_to_string(kek_path(&story)).unwrap(), after);
     assert!(!story.path("state/kek.next").exists());
-    assert_every_point_decrypts(&story).await;
+    assert_every_backup_decrypts(&story).await;
 
     // After a crash before the commit, the next backup finishes the prepared rotation.
     story.engine = None;
@@ -261,7 +261,7 @@ async fn invariant_b4_crash_before_kek_promotion_loses_no_key() {
     story.start_agent();
     assert!(!story.backup().await.unchanged, "its key bundle comes with it");
     assert_eq!(std::fs::read_to_string(kek_path(&story)).unwrap(), prepared);
-    assert_every_point_decrypts(&story).await;
+    assert_every_backup_decrypts(&story).await;
 }
 
 /// The agent encrypts nothing to a recovery key that the coordinators substitute (K3).
@@ -271,7 +271,7 @@ async fn invariant_k3_unsigned_recovery_key_is_rejected() {
     let random = &SystemRandom;
     let (stranger, other) =
         (bundle::RecoverySecret::generate(random), bundle::RecoverySecret::generate(random));
-    let pinned = point::files::load_recovery_public(&story.path("recovery.pub")).unwrap();
+    let pinned = backup::files::load_recovery_public(&story.path("recovery.pub")).unwrap();
     let former = |key: bundle::RecoveryPublic, signature: [u8; 64]| v1::FormerRecoveryKey {
         hpke: key.hpke.to_vec().into(),
         signing: key.signing.to_vec().into(),
@@ -280,7 +280,7 @@ async fn invariant_k3_unsigned_recovery_key_is_rejected() {
     };
     let fleet = story.fleet.id;
     let elsewhere = proto_types::FleetId::from_bytes([9; 16]);
-    let own = point::files::load_recovery_secret(&story.path("recovery.key")).unwrap();
+    let own = backup::files::load_recovery_secret(&story.path("recovery.key")).unwrap();
     for (what, chain) in [
         ("no word of the pinned key", vec![]),
         (
@@ -330,9 +330,9 @@ async fn invariant_k3_unsigned_recovery_key_is_rejected() {
     story.start_agent();
     write_source(&story, "second");
     story.backup().await;
-    let store = story.store(PointSelector::Newest).await;
+    let store = story.store(BackupSelector::Newest).await;
     let opener = DecryptionKey::Recovery(stranger);
-    OpenedPoint::open(store, &opener, &mut KnownHeads::in_memory(), &story.env).await.unwrap();
+    OpenedBackup::open(store, &opener, &mut KnownHeads::in_memory(), &story.env).await.unwrap();
     // The agent remembers the new key, so the chain is no longer required.
     story.rewrite_session(|session| session.former_recovery_keys.clear());
     story.start_agent();
@@ -348,7 +348,7 @@ fn replace_keys(
     signing: &bundle::SigningKey,
 ) {
     let random = &SystemRandom;
-    let recovery = point::files::load_recovery_public(&story.path("recovery.pub")).unwrap();
+    let recovery = backup::files::load_recovery_public(&story.path("recovery.pub")).unwrap();
     let kek = Kek::generate(random);
     let now = proto_types::LogTime::from_millis(1_790_000_000_000);
     let keyring = bundle::Keyring::create(0, &kek, signing, now, random);
@@ -384,10 +384,10 @@ fn replace_keys(
     .unwrap();
     let (keys, wraps) =
         (story.serve_forged("key", key_bytes), story.serve_forged("wraps", wraps_bytes));
-    story.rewrite_backup(1, move |point| {
-        point.bundles.retain(|bundle| bundle.kind != keys.kind && bundle.kind != wraps.kind);
-        point.bundles.extend([keys.clone(), wraps.clone()]);
-        (point.key_bundle_id, point.wraps_id) = (keys.bundle_id.clone(), wraps.bundle_id.clone());
+    story.rewrite_backup(1, move |backup| {
+        backup.bundles.retain(|bundle| bundle.kind != keys.kind && bundle.kind != wraps.kind);
+        backup.bundles.extend([keys.clone(), wraps.clone()]);
+        (backup.key_bundle_id, backup.wraps_id) = (keys.bundle_id.clone(), wraps.bundle_id.clone());
     });
 }
 
@@ -418,8 +418,8 @@ async fn invariant_k3_forged_key_bundle_is_detected() {
         // A reader with a pinned signing key and the matching recovery key also detects it.
         let mut heads = KnownHeads::in_memory();
         heads.pin(story.fleet.id, story.cluster, CLUSTER_NAME, own.public()).unwrap();
-        let store = story.store(PointSelector::Newest).await;
-        let opened = OpenedPoint::open(store, &story.recovery(), &mut heads, &story.env).await;
+        let store = story.store(BackupSelector::Newest).await;
+        let opened = OpenedBackup::open(store, &story.recovery(), &mut heads, &story.env).await;
         let error = opened.err().unwrap();
         assert_eq!(error.code(), expected, "{error}");
     }

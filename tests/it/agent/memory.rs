@@ -92,7 +92,7 @@ async fn measure() -> MemoryPeaks {
     tree::write(&source, "d000/new", b"new");
     agent.backup().await;
     let request = v1::ListPointsRequest { cluster_name: "harbour".into(), ..Default::default() };
-    let listed = fleet.operator(Role::Viewer).catalog(&fleet.address(1)).list_points(request).await;
+    let listed = fleet.user(Role::Viewer).catalog(&fleet.address(1)).list_points(request).await;
     let delta = listed.unwrap().into_inner().points.remove(0);
     assert!(delta.items > 20_000 && delta.logical_bytes > 150 << 20);
     assert!(!delta.base_manifest_id.is_empty());

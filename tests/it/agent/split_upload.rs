@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
 use agent::backup::BackupRequest;
-use point::progress::{NoProgress, Phase, ProgressEvent};
+use backup::progress::{NoProgress, Phase, ProgressEvent};
 use proto::identity::Principal;
 use proto::v1;
 use proto_types::{BundleId, Code, NodeId};
@@ -35,8 +35,8 @@ async fn splitting_agent(fleet: Fleet) -> AgentFixture {
     story
 }
 
-fn config_bundles(point: &v1::Point) -> usize {
-    point.bundles.iter().filter(|bundle| bundle.kind == "config").count()
+fn config_bundles(backup: &v1::Point) -> usize {
+    backup.bundles.iter().filter(|bundle| bundle.kind == "config").count()
 }
 
 async fn assert_restores(story: &AgentFixture, sequence: u64) {
@@ -46,8 +46,8 @@ async fn assert_restores(story: &AgentFixture, sequence: u64) {
 }
 
 /// Waits until the running coordinators store exactly the bundles of these backups.
-async fn until_disks_hold_only(story: &AgentFixture, points: &[&v1::Point]) {
-    let bundles = points.iter().flat_map(|point| &point.bundles);
+async fn until_disks_hold_only(story: &AgentFixture, backups: &[&v1::Point]) {
+    let bundles = backups.iter().flat_map(|backup| &backup.bundles);
     let ids: Vec<_> = bundles.map(|it| BundleId::from_slice(&it.bundle_id).unwrap()).collect();
     for node in story.fleet.running().into_iter().map(|node| story.fleet.node(node)) {
         let needed: BTreeSet<PathBuf> = ids.iter().map(|id| node.bundle_path(*id)).collect();
@@ -85,11 +85,11 @@ async fn split_backup_reaches_the_bucket_before_reading_ends() {
         }
     };
     let engine = story.engine.as_mut().unwrap();
-    let point = engine.run(BackupRequest::default(), Arc::new(pause_reading)).await.unwrap();
+    let backup = engine.run(BackupRequest::default(), Arc::new(pause_reading)).await.unwrap();
     engine.wait_for_caching().await;
     assert!(pending.lock().unwrap().is_none(), "reading was paused");
-    assert_eq!(config_bundles(&point), 5);
-    assert!(point.bundles.iter().all(|bundle| bundle.in_bucket), "{point:?}");
+    assert_eq!(config_bundles(&backup), 5);
+    assert!(backup.bundles.iter().all(|bundle| bundle.in_bucket), "{backup:?}");
     let calls = story.take_calls();
     assert_eq!(calls["OpenUpload"], 1);
     assert_eq!(calls["UploadBundle"], 8 + 5, "each config bundle is reconfirmed");
@@ -168,14 +168,14 @@ async fn split_backup_continues_at_another_coordinator() {
         .proxy
         .rewrite("UploadBundle", move |_: &mut v1::UploadBundleResponse| notify.notify_one());
     let (engine, fleet) = (story.engine.as_mut().unwrap(), &mut story.fleet);
-    let (point, ()) =
+    let (backup, ()) =
         tokio::join!(Box::pin(engine.run(BackupRequest::default(), Arc::new(NoProgress))), async {
             stored.notified().await;
             // The agent uses the first configured coordinator until it fails.
             fleet.node_mut(1).kill();
         });
     engine.wait_for_caching().await;
-    assert_eq!(config_bundles(&point.unwrap()), 5);
+    assert_eq!(config_bundles(&backup.unwrap()), 5);
     let calls = story.take_calls();
     assert!(calls.contains_key("GetUploadOffset"), "an upload was resumed: {calls:?}");
     assert_eq!(calls["OpenUpload"], 1, "the backup was not restarted");
@@ -193,9 +193,9 @@ async fn split_backup_renews_its_lease_and_restarts_without_it() {
     story.proxy.inject("RenewUpload", CallFault::BreakRequest(usize::MAX), 3);
     story.proxy.inject("RenewUpload", CallFault::Refuse(Code::LeaseGone), 1);
     let engine = story.engine.as_mut().unwrap();
-    let point = engine.run(request, Arc::new(NoProgress)).await.unwrap();
+    let backup = engine.run(request, Arc::new(NoProgress)).await.unwrap();
     engine.wait_for_caching().await;
-    assert_eq!((point.sequence, config_bundles(&point)), (1, 5));
+    assert_eq!((backup.sequence, config_bundles(&backup)), (1, 5));
     let calls = story.take_calls();
     assert_eq!((calls["OpenUpload"], calls["EndUpload"]), (2, 1), "{calls:?}");
     assert!(calls["RenewUpload"] >= 4 + 3, "the second lease is renewed too: {calls:?}");
@@ -216,7 +216,7 @@ async fn split_backup_that_fails_midway_leaves_nothing_behind() {
     until_disks_hold_only(&story, &[]).await;
 
     story.reset_proxy();
-    let point = story.backup().await;
-    assert_eq!((point.sequence, config_bundles(&point)), (1, 5));
+    let backup = story.backup().await;
+    assert_eq!((backup.sequence, config_bundles(&backup)), (1, 5));
     assert_eq!(story.take_calls()["UploadBundle"], 8, "bundles on disks are sent once");
 }

@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 
-use point::export::{ExportPointStore, write_export};
-use point::keys::pin_store::KnownHeads;
-use point::point_store::PointSelector;
-use point::progress::NoProgress;
-use point::restore::{ConflictPolicy, RestoreAction};
-use point::{DecryptionKey, OpenedPoint};
+use backup::export::{ExportBackupStore, write_export};
+use backup::keys::pin_store::KnownHeads;
+use backup::progress::NoProgress;
+use backup::restore::{ConflictPolicy, RestoreAction};
+use backup::store::BackupSelector;
+use backup::{DecryptionKey, OpenedBackup};
 use proto::env::Env;
 use proto_types::Code;
 
@@ -57,7 +57,7 @@ async fn files_without_read_permission_are_compared_without_root() {
 
     let place = story.path("nobody");
     std::fs::create_dir(&place).unwrap();
-    let store = story.store(PointSelector::Newest).await;
+    let store = story.store(BackupSelector::Newest).await;
     let export = place.join("point.strongroom");
     write_export(&store, &export, &story.env, Arc::new(NoProgress)).await.unwrap();
     std::fs::copy(story.path("state/kek.key"), place.join("kek.key")).unwrap();
@@ -100,24 +100,24 @@ async fn restores_as_somebody_else() {
     let env = Env::system();
     let opener = DecryptionKey::from_kek_file(&place.join("kek.key")).unwrap();
     let file = place.join("point.strongroom");
-    let store = Arc::new(ExportPointStore::open(&file, &env).await.unwrap());
+    let store = Arc::new(ExportBackupStore::open(&file, &env).await.unwrap());
     let mut heads = KnownHeads::in_memory();
-    let point = OpenedPoint::open(store, &opener, &mut heads, &env).await.unwrap();
+    let backup = OpenedBackup::open(store, &opener, &mut heads, &env).await.unwrap();
     let to = place.join("to");
-    let report = restore(&point, &options(&to)).await.unwrap();
+    let report = restore(&backup, &options(&to)).await.unwrap();
     assert!(!report.owners);
-    assert_eq!(report.compared, point.manifest().totals.items);
+    assert_eq!(report.compared, backup.manifest().totals.items);
 
     // On a second run, unreadable files are neither considered equal nor overwritten.
     let closed = |path: &Path| std::fs::File::open(path).is_err();
     assert!(UNREADABLE_FILES.iter().all(|path| closed(&to.join(path))));
     let overwrite = options(&to).on_conflict(ConflictPolicy::Overwrite);
-    let again = plan(&point, &overwrite).await;
+    let again = plan(&backup, &overwrite).await;
     let conflicts = lines(&again).into_iter().filter(|line| line.action == RestoreAction::Conflict);
     let causes: Vec<_> = conflicts.map(|line| line.cause).collect();
     // Files in directories that cannot be traversed are unreadable too.
     assert_eq!(causes, [Some("unreadable"); UNREADABLE_FILES.len() + 2]);
-    let refused = restore(&point, &overwrite).await.unwrap_err();
+    let refused = restore(&backup, &overwrite).await.unwrap_err();
     assert_eq!(refused.code(), Code::Conflict);
     // Unreadable files are never overwritten, so the error does not suggest it.
     assert!(!refused.to_string().contains("overwrite"), "{refused}");
@@ -125,7 +125,7 @@ async fn restores_as_somebody_else() {
     std::fs::remove_file(to.join("open")).unwrap();
     std::fs::remove_file(to.join("drop/within")).unwrap();
     let skip = options(&to).on_conflict(ConflictPolicy::Skip);
-    let report = restore(&point, &skip).await.unwrap();
+    let report = restore(&backup, &skip).await.unwrap();
     assert_eq!(report.totals.create, 2);
     assert!(to.join("open").exists() && to.join("drop/within").exists());
     // A file that is readable now and differs only in its mode is compared before its mode is
@@ -133,7 +133,7 @@ async fn restores_as_somebody_else() {
     std::fs::set_permissions(to.join("write-only"), std::fs::Permissions::from_mode(0o600))
         .unwrap();
     let part = overwrite.with_patterns(&["write-only"], &[]);
-    let report = restore(&point, &part).await.unwrap();
+    let report = restore(&backup, &part).await.unwrap();
     assert_eq!((report.totals.overwrite, report.bytes_written), (1, 0));
     assert!(closed(&to.join("write-only")));
 }

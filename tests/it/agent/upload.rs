@@ -17,8 +17,8 @@ async fn upload_resumes_after_repeated_interruptions() {
     // The largest bundle's upload breaks each time it starts. Small bundles may use up some of
     // these faults.
     story.proxy.inject("UploadBundle", CallFault::BreakRequest(3 << 20), 4);
-    let point = story.backup().await;
-    assert_eq!(point.sequence, 1);
+    let backup = story.backup().await;
+    assert_eq!(backup.sequence, 1);
     assert!(story.take_calls().contains_key("GetUploadOffset"), "an upload was resumed");
     let copy = story.path("copy");
     story.restore(1, &copy).await;

@@ -24,9 +24,9 @@ async fn archived_backup_is_unreadable_until_it_is_moved_back() {
     let archived = objects(&s3);
     s3.rules().archived.clone_from(&archived);
 
-    let restore = async |point: &str, name: &str| {
+    let restore = async |backup: &str, name: &str| {
         let (to, kek) = (directory.path().join(name), agent.kek());
-        let arguments = ["restore", "--backup", point, "--to", text(&to), "--kek", text(&kek)];
+        let arguments = ["restore", "--backup", backup, "--to", text(&to), "--kek", text(&kek)];
         agent.cli.run(&arguments).await
     };
     let failed = restore("harbour@1", "failed").await;

@@ -39,7 +39,7 @@ async fn bucket_name_in_the_endpoint_is_refused_with_advice() {
     let (config, out) = (config.to_str().expect("UTF-8"), directory.path().join("out"));
     let fetch = ["snapshot", "fetch", "--config", config, out.to_str().expect("UTF-8")];
     for (done, section) in
-        [(moved, "[bucket]"), (Cli::without_operator().run(&fetch).await, "[snapshots]")]
+        [(moved, "[bucket]"), (Cli::without_user().run(&fetch).await, "[snapshots]")]
     {
         done.assert_refused(section, Code::Unavailable, &["from `endpoint`", section]);
         assert!(

@@ -63,7 +63,7 @@ impl Laptop {
     }
 
     async fn run(&self, line: &str, variables: &[(&str, &str)]) -> CliOutput {
-        let mut command = Cli::without_operator().command(&line.split(' ').collect::<Vec<_>>());
+        let mut command = Cli::without_user().command(&line.split(' ').collect::<Vec<_>>());
         command
             .env_clear()
             .current_dir(&self.home)

@@ -16,17 +16,17 @@ use crate::bucket::store::{is_settled, wait_for_bundle_status};
 
 /// Returns, for each backup as this node reports it: the sequence number, whether a bundle is
 /// missing, and whether it was checked against the bucket.
-async fn points(fleet: &Fleet, node: u64) -> Vec<(u64, bool, bool)> {
-    let mut catalog = fleet.operator(Role::Viewer).catalog(&fleet.address(node));
+async fn backups(fleet: &Fleet, node: u64) -> Vec<(u64, bool, bool)> {
+    let mut catalog = fleet.user(Role::Viewer).catalog(&fleet.address(node));
     let listed = catalog.list_points(v1::ListPointsRequest::default()).await.answer();
-    let points = listed.expect("a read").points.into_iter();
-    points.map(|p| (p.sequence, p.absent_bundles > 0, p.bucket_seen_ms > 0)).collect()
+    let backups = listed.expect("a read").points.into_iter();
+    backups.map(|p| (p.sequence, p.absent_bundles > 0, p.bucket_seen_ms > 0)).collect()
 }
 
-/// Returns the first answer of [`points`] for which the bucket was listed in time.
-async fn checked_points(fleet: &Fleet, node: u64) -> Vec<(u64, bool, bool)> {
+/// Returns the first answer of [`backups`] for which the bucket was listed in time.
+async fn checked_backups(fleet: &Fleet, node: u64) -> Vec<(u64, bool, bool)> {
     until("the bucket is listed", async || {
-        Some(points(fleet, node).await).filter(|all| all.iter().any(|point| point.2))
+        Some(backups(fleet, node).await).filter(|all| all.iter().any(|backup| backup.2))
     })
     .await
 }
@@ -61,7 +61,7 @@ async fn bucket_seen_by_one_coordinator_is_rejected() {
     let directories = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
     let [(_s3, right), (alone, wrong)] = directories.each_ref().map(|d| store(d.path()));
     let fleet = fleet_with([&right, &right, &wrong]).await;
-    let admin = fleet.operator(Role::Admin);
+    let admin = fleet.user(Role::Admin);
     let set_location = async |node| {
         let home = v1::BundleHome::Bucket.into();
         let request = v1::SetBundleHomeRequest { write_id: Some(admin.write_id()), home };
@@ -98,16 +98,16 @@ async fn bucket_copy_on_one_coordinator_is_not_trusted() {
         .await;
     let lost = lost.expect_err("the others would not find it");
     assert_eq!(lost.code(), Code::Unavailable, "{lost}");
-    assert_eq!(points(&fleet, 3).await, [(1, false, false)]);
+    assert_eq!(backups(&fleet, 3).await, [(1, false, false)]);
     harbour.open_session(&fleet.address(1)).await.expect("a session");
     harbour.backup(&fleet.address(1), &[TestFileContent::file("a", b"not in the copy")]).await;
-    assert_eq!(points(&fleet, 3).await, [(2, false, false), (1, false, false)]);
-    assert_eq!(checked_points(&fleet, 1).await, [(2, false, true), (1, false, true)]);
+    assert_eq!(backups(&fleet, 3).await, [(2, false, false), (1, false, false)]);
+    assert_eq!(checked_backups(&fleet, 1).await, [(2, false, true), (1, false, true)]);
     let finding = async || mismatch_finding(&fleet, 3).await;
     let message = until_with_timeout(Duration::from_secs(90), "a finding says so", finding).await;
     assert!(message.contains("coordinator 1 and coordinator 2"), "{message}");
     assert_eq!(mismatch_finding(&fleet, 1).await, None);
-    assert_eq!(checked_points(&fleet, 1).await, [(2, false, true), (1, false, true)]);
+    assert_eq!(checked_backups(&fleet, 1).await, [(2, false, true), (1, false, true)]);
 
     assert!(fleet.node_mut(3).stop().await.success());
     fleet.node(3).edit_config(&wrong, &right);
@@ -116,5 +116,5 @@ async fn bucket_copy_on_one_coordinator_is_not_trusted() {
     until("the finding goes", async || mismatch_finding(&fleet, 3).await.is_none().then_some(()))
         .await;
     let all = [(3, false, true), (2, false, true), (1, false, true)];
-    assert_eq!(checked_points(&fleet, 3).await, all);
+    assert_eq!(checked_backups(&fleet, 3).await, all);
 }

@@ -125,7 +125,7 @@ async fn fleet_with(sections: &str) -> Fleet {
 /// Returns the error from moving bundles to the bucket. Calls the API directly, because the CLI
 /// would retry for 30 seconds.
 async fn refusal_to_move(fleet: &Fleet) -> String {
-    let (admin, home) = (fleet.operator(Role::Admin), v1::BundleHome::Bucket.into());
+    let (admin, home) = (fleet.user(Role::Admin), v1::BundleHome::Bucket.into());
     let request = v1::SetBundleHomeRequest { write_id: Some(admin.write_id()), home };
     let answer = admin.fleet(&fleet.address(1)).set_bundle_home(request).await.answer();
     let refused = answer.expect_err("it is refused");
@@ -150,10 +150,10 @@ async fn assert_documented_permissions_suffice(s3: &S3) {
     fleet.admin_cli().json(&TO_BUCKET).await;
     wait_for_bundle_status(&fleet, "settled", |status| is_settled(status, "bucket")).await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
-    let point =
+    let backup =
         harbour.backup(&fleet.address(1), &[TestFileContent::file("a", &noise(50_000, 1))]).await;
-    let viewer = fleet.operator(Role::Viewer);
-    for id in bundles_of(&point) {
+    let viewer = fleet.user(Role::Viewer);
+    for id in bundles_of(&backup) {
         let bytes = read_bundle(&viewer, &fleet.address(2), id).await.expect("readable");
         assert_eq!(BundleId::of(&bytes), id);
         assert!(s3.objects("fleet/bundles").iter().any(|name| name.contains(&id.to_string())));

@@ -25,9 +25,9 @@ async fn serving_a_bundle_takes_few_bucket_requests() {
     let s3 = S3::with_rules(directory.path());
     let (fleet, mut harbour) = in_bucket(&s3).await;
     let contents = [TestFileContent::file("a", &noise(7 << 20, 1))];
-    let point = harbour.backup(&fleet.address(1), &contents).await;
-    let bundle = point.bundles.iter().max_by_key(|bundle| bundle.bytes).expect("bundles");
-    let (viewer, address) = (fleet.operator(Role::Viewer), fleet.address(3));
+    let backup = harbour.backup(&fleet.address(1), &contents).await;
+    let bundle = backup.bundles.iter().max_by_key(|bundle| bundle.bytes).expect("bundles");
+    let (viewer, address) = (fleet.user(Role::Viewer), fleet.address(3));
 
     // This coordinator has not verified the object yet. Concurrent reads share one verification.
     let catalog = viewer.catalog(&address);

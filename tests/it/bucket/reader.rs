@@ -36,7 +36,7 @@ impl BareMachine {
     /// Runs a command line, with `--from` and `more` appended.
     async fn run(&self, line: &str, more: &[&str]) -> CliOutput {
         let words = line.split(' ').chain(["--from", &self.url]).chain(more.iter().copied());
-        let mut command = Cli::without_operator().command(&words.collect::<Vec<_>>());
+        let mut command = Cli::without_user().command(&words.collect::<Vec<_>>());
         command.env_clear().env("HOME", self.home.path()).envs(self.variables.iter().cloned());
         if !tests::is_simulated() {
             command.current_dir(self.home.path());
@@ -158,7 +158,7 @@ async fn read_only_access_is_enough_for_every_command() {
     machine.json(&format!("backup export harbour --at {at} --out two.srx"), &[]).await;
     let (export, to) = (home.join("two.srx"), home.join("exported"));
     let restore = ["restore", "--from", text(&export), "--to", text(&to), kek[0], kek[1]];
-    Cli::without_operator().json(&restore).await;
+    Cli::without_user().json(&restore).await;
     assert_same(&second, &Tree::read(&to));
     let history = machine.json("backup history large", &kek).await;
     let command = history["items"][0]["states"][1]["command"].as_str().expect("a command");

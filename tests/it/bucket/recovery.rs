@@ -293,7 +293,7 @@ async fn restore_names_an_intact_backup_when_bundles_are_lost() {
     assert_eq!(restored.json()["damaged_points"], json!(["harbour@3", "harbour@2"]));
 
     let listed = cli.json(&["backup", "list"]).await;
-    let is_absent = |point: &Value| point["absent_bundles"].as_u64() > Some(0);
+    let is_absent = |backup: &Value| backup["absent_bundles"].as_u64() > Some(0);
     let absent: Vec<bool> = listed.as_array().expect("a list").iter().map(is_absent).collect();
     assert_eq!(absent, [true, true, false], "{listed}");
     let failed = agent.restore(&[], &fleet.scratch("nothing")).await;

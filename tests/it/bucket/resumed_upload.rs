@@ -40,6 +40,6 @@ async fn invariant_b1_each_coordinator_reads_a_resumed_object_once() {
     assert_eq!(harbour.offset(&address, &lease, config.id()).await.expect("an offset"), (0, false));
     harbour.upload(&address, &lease, config).await.expect("uploaded again");
     let request = harbour.commit_request(&lease, harbour.changed(&files));
-    let point = harbour.commit(&address, request).await.expect("committed");
-    assert_served(&fleet, 3, &[point]).await;
+    let backup = harbour.commit(&address, request).await.expect("committed");
+    assert_served(&fleet, 3, &[backup]).await;
 }

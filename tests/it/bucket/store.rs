@@ -65,9 +65,9 @@ pub(crate) fn is_seen_since(answer: &Value, time: Timestamp) -> bool {
 }
 
 /// Asserts that every running node serves every bundle of these backups.
-async fn assert_readable(fleet: &Fleet, points: &[v1::Point]) {
+async fn assert_readable(fleet: &Fleet, backups: &[v1::Point]) {
     for node in fleet.running() {
-        assert_served(fleet, node, points).await;
+        assert_served(fleet, node, backups).await;
     }
 }
 
@@ -135,18 +135,18 @@ async fn bucket_migration_survives_backups_and_leader_kills() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::start(directory.path());
     let mut fleet = fleet_with(&s3).await;
-    let mut points = vec![];
+    let mut backups = vec![];
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
     for seed in 0..6 {
         let contents = [TestFileContent::file("a", &noise(60_000, seed))];
-        points.push(harbour.backup(&fleet.address(1), &contents).await);
+        backups.push(harbour.backup(&fleet.address(1), &contents).await);
     }
     // Run backups continuously, rotating through the nodes.
     let addresses = fleet.addresses();
     let enough = Arc::new(AtomicBool::new(false));
     let stop = enough.clone();
     let writer = tokio::spawn(async move {
-        let mut points = vec![];
+        let mut backups = vec![];
         for turn in 0.. {
             if stop.load(Ordering::Relaxed) {
                 break;
@@ -154,7 +154,7 @@ async fn bucket_migration_survives_backups_and_leader_kills() {
             let content = noise(30_000, 100 + turn);
             let address = &addresses[usize::try_from(turn).unwrap_or(0) % addresses.len()];
             match harbour.try_backup(address, &[TestFileContent::file("a", &content)]).await {
-                Ok(point) => points.push(point),
+                Ok(backup) => backups.push(backup),
                 Err(error) => {
                     // After a kill, the agent may not know that its last commit succeeded.
                     let is_over = error.is_retryable()
@@ -165,7 +165,7 @@ async fn bucket_migration_survives_backups_and_leader_kills() {
             }
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
-        (harbour, points)
+        (harbour, backups)
     });
 
     let begun = fleet.admin_cli().json(&["fleet", "bundles", "--to", "bucket"]).await;
@@ -181,7 +181,7 @@ async fn bucket_migration_survives_backups_and_leader_kills() {
     assert_eq!(there["bundles"], there["in_bucket"], "{there}");
     fleet.start_node(leader).await;
     until_true("the copies on disks are gone", async || files_on_disks(&fleet) == 0).await;
-    assert_readable(&fleet, &points).await;
+    assert_readable(&fleet, &backups).await;
     assert_eq!(fleet.status(1).await.nodes.iter().map(|n| n.missing_bundles).sum::<u64>(), 0);
 
     let begun = fleet.admin_cli().json(&["fleet", "bundles", "--to", "disks"]).await;
@@ -194,19 +194,19 @@ async fn bucket_migration_survives_backups_and_leader_kills() {
     enough.store(true, Ordering::Relaxed);
     let (mut harbour, written) = writer.await.expect("no backup failed");
     assert!(written.len() > 5, "{} backups under way", written.len());
-    points.extend(written);
+    backups.extend(written);
     // Objects from uploads that the kills interrupted are deleted when the next backup is
     // committed.
     until_true("the agent knows its head", async || {
         harbour.open_session(&fleet.address(1)).await.is_ok()
     })
     .await;
-    points
+    backups
         .push(harbour.backup(&fleet.address(1), &[TestFileContent::file("a", b"the last")]).await);
     until_true("no object is left", async || objects(&s3).is_empty()).await;
     // Everything is readable without the bucket.
     s3.set_availability(S3Availability::Down);
-    assert_readable(&fleet, &points).await;
+    assert_readable(&fleet, &backups).await;
 }
 
 #[tests::simulated(second_tier)]
@@ -241,9 +241,9 @@ async fn invariant_b2_only_abandoned_objects_are_deleted() {
     })
     .await;
     let request = harbour.commit_request(&second, harbour.changed(&files));
-    let point = harbour.commit(&address, request).await.expect("the second is whole");
+    let backup = harbour.commit(&address, request).await.expect("the second is whole");
     assert_eq!(objects(&s3).len(), files.all().len());
-    assert_readable(&fleet, &[point]).await;
+    assert_readable(&fleet, &[backup]).await;
     assert_eq!(files_on_disks(&fleet), 0);
 }
 
@@ -266,7 +266,7 @@ async fn bucket_outage_fails_uploads_and_recovers_automatically() {
     );
     s3.remove(MARKER);
     fleet.admin_cli().json(&["fleet", "bundles", "--to", "bucket"]).await;
-    let point = harbour.backup(&fleet.address(1), &[TestFileContent::file("a", b"before")]).await;
+    let backup = harbour.backup(&fleet.address(1), &[TestFileContent::file("a", b"before")]).await;
 
     s3.set_availability(S3Availability::Down);
     let files = harbour.encrypt(&[TestFileContent::file("a", b"while it is away")]);
@@ -279,7 +279,7 @@ async fn bucket_outage_fails_uploads_and_recovers_automatically() {
     assert!(!matches!(refused, Ok(Ok(_))), "nothing was acknowledged");
     s3.set_availability(S3Availability::Good);
     harbour.backup(&fleet.address(1), &[TestFileContent::file("a", b"after")]).await;
-    assert_readable(&fleet, &[point]).await;
+    assert_readable(&fleet, &[backup]).await;
 
     for node in fleet.running() {
         let log = fleet.directory().join(format!("coordinator-{node}/log.json"));
@@ -307,12 +307,12 @@ async fn bucket_without_marker_loses_and_accepts_no_bundles() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::start(directory.path());
     let (fleet, mut harbour) = in_bucket(&s3).await;
-    let point = harbour.backup(&fleet.address(1), &[TestFileContent::file("a", b"before")]).await;
+    let backup = harbour.backup(&fleet.address(1), &[TestFileContent::file("a", b"before")]).await;
 
     let kept: Vec<_> = persistent_objects(&s3).into_iter().map(|n| (s3.read(&n), n)).collect();
     kept.iter().for_each(|(_, name)| s3.remove(name));
-    let viewer = fleet.operator(Role::Viewer);
-    let id = bundles_of(&point)[0];
+    let viewer = fleet.user(Role::Viewer);
+    let id = bundles_of(&backup)[0];
     let refused = read_bundle(&viewer, &fleet.address(3), id).await.expect_err("it is not there");
     assert_eq!(refused.code(), Code::Unavailable, "{refused}");
     // Uploads rely on the last check of the marker, which a user's listing repeats.
@@ -336,7 +336,7 @@ async fn bucket_without_marker_loses_and_accepts_no_bundles() {
     assert_eq!(persistent_objects(&s3), Vec::<String>::new(), "whoever looks writes nothing");
 
     kept.iter().for_each(|(content, name)| s3.put(name, content));
-    assert_readable(&fleet, &[point]).await;
+    assert_readable(&fleet, &[backup]).await;
     harbour.backup(&fleet.address(1), &[TestFileContent::file("a", b"after")]).await;
 }
 
@@ -381,9 +381,9 @@ async fn bucket_credentials_that_change_are_used_without_a_restart() {
         let _ = fleet.node(node).log().wait_for("bucket_credentials_changed", |_| true).await;
     }
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
-    let point =
+    let backup =
         harbour.backup(&fleet.address(3), &[TestFileContent::file("a", b"through any node")]).await;
-    assert_readable(&fleet, &[point]).await;
+    assert_readable(&fleet, &[backup]).await;
 }
 
 #[tests::simulated(second_tier)]
@@ -392,7 +392,7 @@ async fn bucket_corrupted_object_raises_finding() {
     let s3 = S3::start(directory.path());
     let (fleet, mut harbour) = in_bucket(&s3).await;
     let contents = [TestFileContent::file("a", &noise(50_000, 1))];
-    let point = harbour.backup(&fleet.address(1), &contents).await;
+    let backup = harbour.backup(&fleet.address(1), &contents).await;
     let second =
         harbour.backup(&fleet.address(1), &[TestFileContent::file("b", b"the second")]).await;
     let bundles = &fleet.admin_cli().json(&["fleet", "bundles", "status"]).await["bundles"];
@@ -407,18 +407,18 @@ async fn bucket_corrupted_object_raises_finding() {
         s3.put(&name, &bytes);
     };
     // A scrub rereads every object, even one that was just read.
-    let corrupted = bundles_of(&second).into_iter().find(|id| !bundles_of(&point).contains(id));
+    let corrupted = bundles_of(&second).into_iter().find(|id| !bundles_of(&backup).contains(id));
     let corrupted = corrupted.expect("a bundle of its own");
     rot(corrupted);
     let found = fleet.admin_cli().run(&["node", "scrub", "--node", "2"]).await;
     let found = found.json();
     assert_eq!((&found[0]["checked"], &found[0]["damaged"]), (bundles, &1.into()));
     assert_eq!(found[0]["unrepaired"], serde_json::json!([corrupted.to_string()]));
-    let id = bundles_of(&point)[0];
+    let id = bundles_of(&backup)[0];
     let of = |name: &str| name.contains(&id.to_string());
     rot(id);
     // Read through a node that has not read this bundle yet.
-    let viewer = fleet.operator(Role::Viewer);
+    let viewer = fleet.user(Role::Viewer);
     let refused = read_bundle(&viewer, &fleet.address(3), id).await.expect_err("it is damaged");
     assert_eq!(refused.code(), Code::BundleNotFound, "{refused}");
     let status = until("a finding says so", async || {
@@ -451,12 +451,12 @@ async fn bucket_external_changes_mark_backups_incomplete() {
     std::fs::write(source.join("large"), noise(60_000, 1)).expect("written");
     let agent = Agent::enroll(&fleet, "harbour", &source, &[]).await;
     let facts = |list: Value| {
-        let facts = list.as_array().expect("a list").iter().map(|point| {
-            let seen = point["bucket_seen"].is_string();
+        let facts = list.as_array().expect("a list").iter().map(|backup| {
+            let seen = backup["bucket_seen"].is_string();
             (
-                point["sequence"].as_u64(),
-                point["proved"] == true,
-                point["absent_bundles"].as_u64(),
+                backup["sequence"].as_u64(),
+                backup["proved"] == true,
+                backup["absent_bundles"].as_u64(),
                 seen,
             )
         });
@@ -465,15 +465,15 @@ async fn bucket_external_changes_mark_backups_incomplete() {
     let list = async || fleet.admin_cli().json(&["backup", "list"]).await;
     // While listings are slow, as on a loaded machine, coordinators answer from the previous listing and
     // report its time. The first answer from a new listing must be correct.
-    let points = async || {
+    let backups = async || {
         let asked = Timestamp::now();
         let fresh = async || Some(list().await).filter(|list| is_seen_since(&list[0], asked));
         facts(until("the bucket is listed again", fresh).await)
     };
     let (whole, lacks_one) = ((true, Some(0), true), (false, Some(1), true));
-    let point = |sequence, (proved, absent, seen)| (Some(sequence), proved, absent, seen);
+    let backup = |sequence, (complete, absent, seen)| (Some(sequence), complete, absent, seen);
     assert_eq!(agent.backup().await, 1);
-    assert_eq!(points().await, [point(1, whole)]);
+    assert_eq!(backups().await, [backup(1, whole)]);
     let largest = || {
         let names = s3.objects("bundles").into_iter().filter(|name| !name.contains("quarantine"));
         names.max_by_key(|name| s3.read(name).len()).expect("some")
@@ -485,9 +485,9 @@ async fn bucket_external_changes_mark_backups_incomplete() {
     let name = largest();
     let content = s3.read(&name);
     s3.remove(&name);
-    assert_eq!(points().await, [point(1, lacks_one)]);
+    assert_eq!(backups().await, [backup(1, lacks_one)]);
     assert_eq!(agent.backup().await, 2, "a full one, though nothing has changed");
-    assert_eq!(points().await, [point(2, whole), point(1, lacks_one)]);
+    assert_eq!(backups().await, [backup(2, whole), backup(1, lacks_one)]);
     let finding_message = async || {
         let findings = fleet.status(1).await.findings.into_iter();
         findings.filter(|f| f.kind == "bundles-absent").map(|f| f.message).next()
@@ -498,7 +498,7 @@ async fn bucket_external_changes_mark_backups_incomplete() {
     // The object is accepted again once it is put back.
     s3.put(&name, &content);
     until_true("it is taken back", async || {
-        points().await == [point(2, whole), point(1, whole)] && finding_message().await.is_none()
+        backups().await == [backup(2, whole), backup(1, whole)] && finding_message().await.is_none()
     })
     .await;
 
@@ -510,7 +510,7 @@ async fn bucket_external_changes_mark_backups_incomplete() {
             .await;
         // A same-size overwrite is detected by comparison with the previous listing, so take one
         // first.
-        assert_eq!(points().await, [point(2, whole), point(1, whole)]);
+        assert_eq!(backups().await, [backup(2, whole), backup(1, whole)]);
         let name = largest();
         let content = s3.read(&name);
         let mut changed = content.clone();
@@ -523,7 +523,7 @@ async fn bucket_external_changes_mark_backups_incomplete() {
         assert_eq!(status["bundles"].as_u64(), in_bucket.map(|n| n + 1), "{status}");
         s3.put(&name, &content);
         until_true("it is whole again", async || {
-            points().await == [point(2, whole), point(1, whole)]
+            backups().await == [backup(2, whole), backup(1, whole)]
         })
         .await;
     }
@@ -535,14 +535,16 @@ async fn bucket_external_changes_mark_backups_incomplete() {
     s3.set_availability(S3Availability::Down);
     let unseen = (false, Some(0), false);
     until_true("the listing fails", async || {
-        facts(list().await) == [point(2, unseen), point(1, unseen)]
+        facts(list().await) == [backup(2, unseen), backup(1, unseen)]
     })
     .await;
     let shown = Cli::finish(fleet.admin_cli().table_command(&["backup", "list"])).await.success();
     assert!(shown.stdout.contains("unchecked") && !shown.stdout.contains("complete"), "{shown:?}");
     s3.set_availability(S3Availability::Good);
-    until_true("it is seen again", async || points().await == [point(2, whole), point(1, whole)])
-        .await;
+    until_true("it is seen again", async || {
+        backups().await == [backup(2, whole), backup(1, whole)]
+    })
+    .await;
 }
 
 /// Opens a bucket on a loopback server, requests the size of `a/b`, and returns the request's head

@@ -31,7 +31,7 @@ fn is_revoked_in_record(bucket: &Path, user: &str) -> bool {
     };
     let paths = files(&bucket.join(FLEET_RECORD_DIRECTORY));
     let newest = paths.iter().filter_map(|path| read(path)).max_by_key(FleetRecord::name);
-    let user = PrincipalId::Operator(user.to_owned());
+    let user = PrincipalId::User(user.to_owned());
     newest.expect("a record").state().principal(&user).is_some_and(|row| row.is_revoked())
 }
 
@@ -59,8 +59,8 @@ async fn invariant_b7_claim_stops_backups_until_it_is_deleted() {
     start(&mut fleet).await;
     until_true("it is cleared", async || !fleet.has_finding("fleet-superseded").await).await;
     harbour.open_session(&address).await.expect("a session");
-    let point = harbour.backup(&address, &[TestFileContent::file("a", b"after")]).await;
-    assert_eq!(point.sequence, 2);
+    let backup = harbour.backup(&address, &[TestFileContent::file("a", b"after")]).await;
+    assert_eq!(backup.sequence, 2);
 }
 
 #[tests::simulated(second_tier)]

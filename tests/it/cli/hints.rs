@@ -21,11 +21,11 @@ async fn advice_on_verification_stops_once_cluster_is_pinned() {
     let mut moments = Vec::new();
     for content in ["soup", "stew"] {
         std::fs::write(source.join("menu"), content).expect("written");
-        let point = format!("{cluster}@{}", agent.backup().await);
-        let shown = agent.cli.json(&["backup", "show", &point]).await;
+        let backup = format!("{cluster}@{}", agent.backup().await);
+        let shown = agent.cli.json(&["backup", "show", &backup]).await;
         moments.push(tests::agent::text(&shown, "committed"));
     }
-    let viewer = fleet.operator(Role::Viewer);
+    let viewer = fleet.user(Role::Viewer);
     let cli = Cli::for_fleet(&fleet.scratch("laptop"), &fleet.addresses(), viewer.files());
     let (key, out) = (fleet.recovery_files(), fleet.scratch("out"));
     let unproven = async |at: &str| {

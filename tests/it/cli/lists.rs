@@ -120,7 +120,7 @@ async fn lists_verify_all_continues_after_failures() {
     let source = fleet.scratch("source");
     std::fs::write(source.join("a"), "2").expect("the file is written");
     let mut quay = Agent::enroll(&fleet, "quay", &source, &[]).await;
-    let point = harbour.backup(&fleet.address(1), &[TestFileContent::file("a", b"1")]).await;
+    let backup = harbour.backup(&fleet.address(1), &[TestFileContent::file("a", b"1")]).await;
     quay.backup().await;
     quay.kill();
     let results =
@@ -140,7 +140,7 @@ async fn lists_verify_all_continues_after_failures() {
     assert_eq!(results(one_key.json()), [1, 0, 1]);
 
     let _without_backups = RawCluster::register(&fleet, "pier").await;
-    let bundle = BundleId::from_slice(&point.manifest_id).expect("an ID");
+    let bundle = BundleId::from_slice(&backup.manifest_id).expect("an ID");
     for node in 1..=3 {
         let path = fleet.node(node).bundle_path(bundle);
         until_true("every coordinator has the bundle", async || path.is_file()).await;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use point::keys::pin_store::KnownHeads;
+use backup::keys::pin_store::KnownHeads;
 use proto::identity::Role;
 use proto_types::Code;
 use serde_json::{Value, json};
@@ -58,7 +58,7 @@ async fn report_shows_rpo_drills_retention_and_missing_clusters() {
     // A new backup closes the gap, but the period still contains it.
     quay.backup().await;
 
-    let viewer = fleet.operator(Role::Viewer);
+    let viewer = fleet.user(Role::Viewer);
     let viewer_dir = fleet.scratch("viewer");
     let viewer = Cli::for_fleet(&viewer_dir, &fleet.addresses(), viewer.files());
     let list = "\u{feff}# Clusters: all\r\nharbour\r\n\r\n pier # planned\r\nempty\r\nquay\r\n";

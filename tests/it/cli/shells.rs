@@ -53,7 +53,7 @@ async fn shells_complete_commands_flags_paths_clusters_and_backups() {
         agent.backup().await;
     }
     let home = fleet.scratch("home");
-    let viewer = fleet.operator(Role::Viewer);
+    let viewer = fleet.user(Role::Viewer);
     // The first address is unreachable.
     let addresses = [vec!["127.0.0.1:1".to_owned()], fleet.addresses()].concat();
     let _ = Cli::for_fleet(&home.join(".config/strongroom"), &addresses, viewer.files());
@@ -101,9 +101,9 @@ async fn shells_complete_commands_flags_paths_clusters_and_backups() {
         let mut fish = command_in_home("fish", &home);
         fish.args(["--no-config", "-c", &asked]);
         let offered = Cli::finish(fish).await.success().stdout;
-        let points =
-            offered.lines().filter_map(|line| line.split_once('\t')).map(|(point, _)| point);
-        points.eq([format!("{name}@2"), format!("{name}@1")])
+        let backups =
+            offered.lines().filter_map(|line| line.split_once('\t')).map(|(backup, _)| backup);
+        backups.eq([format!("{name}@2"), format!("{name}@1")])
     })
     .await;
     // Bash replaces only the part of the word that starts at the `@`.

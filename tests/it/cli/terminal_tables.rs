@@ -172,7 +172,7 @@ async fn populate(fleet: &BootstrappedFleet) -> (EnrolledAgent, String) {
 #[tests::second_tier]
 async fn terminal_tables_show_the_same_rows_at_every_width() {
     let fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
-    let cli = Cli::with_operator_dir(&fleet.operator());
+    let cli = Cli::with_user_dir(&fleet.user_dir());
     // Run this first, because a policy takes effect immediately only while there is no cluster.
     let apply = async |width| terminal::output(&cli, &["policy", "apply", "default"], width).await;
     let mut results = vec![("policy apply", terminal::same_rows(apply).await)];

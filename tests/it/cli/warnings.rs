@@ -89,7 +89,7 @@ async fn warnings_name_policy_selectors_without_clusters() {
         }
     }
     // Without coordinators the file is still valid, but its selectors are unchecked.
-    let alone = Cli::with_operator_dir(&fleet.scratch("empty"));
+    let alone = Cli::with_user_dir(&fleet.scratch("empty"));
     assert_eq!(warnings(&alone.json(&["policy", "check", path]).await).len(), 1);
     assert!(warnings(&alone.json(&["policy", "check", path, "--offline"]).await).is_empty());
 }

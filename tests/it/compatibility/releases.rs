@@ -100,8 +100,8 @@ async fn upgrade_from(release: &ReleasedVersion) {
             fleet.make_leader(node).await;
         }
         for cli in [&old_cli, &new_cli] {
-            let points = cli.json(&["backup", "list"]).await;
-            assert_eq!(points.as_array().map(Vec::len), usize::try_from(number).ok());
+            let backups = cli.json(&["backup", "list"]).await;
+            assert_eq!(backups.as_array().map(Vec::len), usize::try_from(number).ok());
         }
     }
     assert!(writing.end().await > 10);
@@ -124,7 +124,7 @@ async fn upgrade_from(release: &ReleasedVersion) {
     assert_eq!(inspected["verdict"], "good", "{inspected}");
     let (kek, to) = (agent.kek(), fleet.scratch("from-export"));
     let arguments = ["restore", "--from", text(&export), "--to", text(&to), "--kek", text(&kek)];
-    let _ = Cli::without_operator().run(&arguments).await.success();
+    let _ = Cli::without_user().run(&arguments).await.success();
     assert_same(&first, &Tree::read(&to));
     fleet.assert_no_logged_errors(&[]);
 
@@ -139,8 +139,8 @@ async fn upgrade_from(release: &ReleasedVersion) {
     new_cli.json(&arguments).await;
     // Select the backup by ID, because a client that has seen newer backups rejects it as the
     // newest.
-    let (point, to) = (["--point", "harbour@1"], fleet.scratch("from-snapshot"));
-    assert_same(&first, &restored(&agent, &new_cli, point, &to).await);
+    let (backup, to) = (["--point", "harbour@1"], fleet.scratch("from-snapshot"));
+    assert_same(&first, &restored(&agent, &new_cli, backup, &to).await);
 }
 
 /// Opens the data directories, exports and snapshots of a released fleet, with its agent and keys.

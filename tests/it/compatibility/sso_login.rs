@@ -14,7 +14,7 @@ use crate::access::enroll::loopback;
 async fn released_fleet(test: &str) -> Option<BootstrappedFleet> {
     let release = released::below(test, Level::new(9)).last()?;
     let mut fleet = BootstrappedFleet::prepare(loopback(1)).await;
-    let old = Cli::without_operator().with_program(&release.program);
+    let old = Cli::without_user().with_program(&release.program);
     let (host, key) = (&fleet.hosts[0], fleet.directory().join("keys/recovery.pub"));
     let mut init = old.command(&["fleet", "init", "--name", "home", "--listen", host.address()]);
     init.args(["--dir", text(host.directory()), "--recovery-key", text(&key)]);
@@ -33,7 +33,7 @@ async fn released_coordinator_rejects_sso_certificate() {
         return;
     };
     for (name, expected) in [("ann", None), ("sso-ann-0123456789ab", Some(Code::Unauthenticated))] {
-        let party = Principal::Operator { name: name.to_owned(), role: Role::Admin };
+        let party = Principal::User { name: name.to_owned(), role: Role::Admin };
         let user = TestPrincipal::from_files(&fleet.certify(name, party));
         let mut client = user.fleet(fleet.hosts[0].address());
         let result = client.get_status(v1::GetStatusRequest::default()).await.answer();
@@ -53,7 +53,7 @@ async fn compatibility_sso_asks_to_upgrade_old_coordinators() {
         recovery: token.recovery,
         coordinators: token.coordinators,
     };
-    let ann = Cli::with_operator_dir(&fleet.directory().join("ann"));
+    let ann = Cli::with_user_dir(&fleet.directory().join("ann"));
     for refused in [
         fleet.run_as_admin(0, &["user", "profile"]).await,
         ann.run(&["login", "--sso", &profile.to_text()]).await,

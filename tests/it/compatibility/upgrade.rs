@@ -44,12 +44,8 @@ pub(crate) struct BackgroundWriter {
 impl BackgroundWriter {
     pub(crate) fn begin(fleet: &Fleet, node: u64) -> Self {
         let (to, wrote) = (Arc::new(AtomicU64::new(node)), Arc::default());
-        let writing = write(
-            fleet.operator(Role::Admin),
-            fleet.addresses(),
-            Arc::clone(&to),
-            Arc::clone(&wrote),
-        );
+        let writing =
+            write(fleet.user(Role::Admin), fleet.addresses(), Arc::clone(&to), Arc::clone(&wrote));
         Self { to, wrote, ended: tokio::spawn(writing) }
     }
 
@@ -112,9 +108,9 @@ async fn rise_from_the_first_level(old: &Path) {
     NODES.into_iter().for_each(|id| fleet.node_mut(id).set_program(old));
     fleet.start_and_wait().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
-    let mut points =
+    let mut backups =
         vec![cluster.backup(&fleet.address(1), &[TestFileContent::file("a", b"1")]).await];
-    let admin = fleet.operator(Role::Admin);
+    let admin = fleet.user(Role::Admin);
     assert_eq!(fleet.status(1).await.level, 1);
     let refused = confirm_time(&admin, &fleet.address(1)).await;
     assert!(refused.is_err(), "an older program does not know it");
@@ -130,7 +126,7 @@ async fn rise_from_the_first_level(old: &Path) {
         fleet.node(node).edit_config(LEVEL_CAP_CONFIG, "");
         fleet.node_mut(node).set_program(&strongroom());
         let other = fleet.address(Fleet::others(node)[1]);
-        points.push(
+        backups.push(
             cluster
                 .backup(&other, &[TestFileContent::file("a", &[u8::try_from(node).unwrap()])])
                 .await,
@@ -169,7 +165,7 @@ async fn rise_from_the_first_level(old: &Path) {
             read_home_file(&fleet, node)
         );
     }
-    crate::raft::restart::assert_all_nodes_serve(&fleet, &cluster, &points).await;
+    crate::raft::restart::assert_all_nodes_serve(&fleet, &cluster, &backups).await;
 
     // The old binary refuses to start on the upgraded data directory and does not modify it.
     assert!(fleet.node_mut(2).stop().await.success());

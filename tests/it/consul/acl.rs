@@ -30,7 +30,7 @@ async fn consul_backed_up_tokens_go_only_to_the_backed_up_cluster() {
     let test = "consul_backed_up_tokens_go_only_to_the_backed_up_cluster";
     let Some(consul) = Consul::start(test, true).await else { return };
     let (_fleet, agent, token) = enroll(&consul).await;
-    let point = back_up_complete(&agent).await;
+    let backup = back_up_complete(&agent).await;
     let guarded = Consul::start(test, true).await.expect("it started once");
     let open = Consul::start(test, false).await.expect("it started once");
     for (target, is_own) in [(&guarded, false), (&open, false), (&consul, true)] {
@@ -59,7 +59,7 @@ async fn consul_backed_up_tokens_go_only_to_the_backed_up_cluster() {
             [&["--dry-run"][..], &["--diff", "--into-other-consul"], &["--include", "kv/first"]]
         {
             let flags = [&OVERWRITE[..], &["--consul-address", &address], more].concat();
-            let done = restore(&agent, point, &flags).await;
+            let done = restore(&agent, backup, &flags).await;
             assert!(!is_own || done.exit == 0, "{done:?}");
         }
         let received = received.lock().expect("whole");
@@ -82,19 +82,19 @@ async fn consul_full_restore_keeps_auth_methods_and_warns_of_deleted_tokens() {
     }
     let leaked = consul.call("PUT", "acl/token", "{}").await["AccessorID"].take();
     let (fleet, agent, _) = enroll(&consul).await;
-    let point = back_up_complete(&agent).await;
+    let backup = back_up_complete(&agent).await;
     assert_findings(&agent, &["consul-auth-methods"]).await;
     let dry_run = [&OVERWRITE[..], &["--dry-run"]].concat();
-    assert_eq!(restore(&agent, point, &dry_run).await.success().json()["totals"]["unchanged"], 1);
-    let one = restore(&agent, point, &["--to-consul", "--include", "acl/policy/backup"]).await;
+    assert_eq!(restore(&agent, backup, &dry_run).await.success().json()["totals"]["unchanged"], 1);
+    let one = restore(&agent, backup, &["--to-consul", "--include", "acl/policy/backup"]).await;
     one.assert_refused("a policy", Code::InvalidArgument, &["only KV entries"]);
 
     let methods =
         async || consul.call("GET", "acl/auth-methods", "").await.as_array().map(Vec::len);
     consul.call("DELETE", &format!("acl/token/{}", leaked.as_str().expect("an ID")), "").await;
-    let warnings = restore(&agent, point, &dry_run).await.success().json()["warnings"].to_string();
+    let warnings = restore(&agent, backup, &dry_run).await.success().json()["warnings"].to_string();
     assert!(warnings.contains("become valid again") && !warnings.contains("west"), "{warnings}");
-    let report = restore(&agent, point, &OVERWRITE).await.success().json();
+    let report = restore(&agent, backup, &OVERWRITE).await.success().json();
     assert_eq!(methods().await, Some(2));
     undo(&agent, &report, &OVERWRITE[1..]).await.success();
     assert_eq!(methods().await, Some(2));
@@ -102,7 +102,7 @@ async fn consul_full_restore_keeps_auth_methods_and_warns_of_deleted_tokens() {
 
     // Consul's own snapshot has only one of them.
     let out = fleet.scratch("out");
-    restore(&agent, point, &["--to", text(&out)]).await.success();
+    restore(&agent, backup, &["--to", text(&out)]).await.success();
     let (file, address) = (out.join("consul.snap"), consul.address());
     let from_file = ["restore", "--from", text(&file), "--consul-address", &address];
     let plan = agent.cli.json(&[&from_file[..], &dry_run].concat()).await;

@@ -40,7 +40,7 @@ async fn operations_consul_lost_with_the_coordinators_and_a_private_ca() {
         lost.file("token", &lost.token("backup", "acl = \"write\"\nkeyring = \"read\"").await)
     );
     let mut agent = Agent::enroll_with(&fleet, "harbour", &tls, &tables).await;
-    let (point, root) = (format!("harbour@{}", back_up_complete(&agent).await), lost.root.clone());
+    let (backup, root) = (format!("harbour@{}", back_up_complete(&agent).await), lost.root.clone());
     let access = lose_coordinators(&mut fleet, &mut agent).await;
     drop((lost, balancer));
 
@@ -48,7 +48,7 @@ async fn operations_consul_lost_with_the_coordinators_and_a_private_ca() {
     fresh.call("DELETE", "kv/first", "").await;
     let (address, token) = (format!("https://{}", new.address()), fresh.file("token", &fresh.root));
     let mut variables = vec![
-        ("POINT", &*point),
+        ("POINT", &*backup),
         ("WORK", text(&work)),
         ("ADDRESS", &address),
         ("TOKEN_FILE", text(&token)),
@@ -104,17 +104,17 @@ async fn consul_without_acls_is_recognized_after_a_recovery() {
     lost.call("PUT", "catalog/register", node.to_string()).await;
     let (_fleet, agent) = enroll(&lost).await;
     // No unusual name or value makes the backup incomplete.
-    let point = back_up_complete(&agent).await;
+    let backup = back_up_complete(&agent).await;
     drop(lost);
 
     let fresh = Consul::start(test, false).await.expect("it started once");
     fresh.call("DELETE", "kv/first", "").await;
     let target =
         ["--to-consul", "--consul-address", &fresh.address(), "--on-conflict", "overwrite"];
-    let report = restore(&agent, point, &target).await.success().json();
+    let report = restore(&agent, backup, &target).await.success().json();
     assert_eq!(report["report"]["compared"], names.len() + 13);
     remove_old_nodes(&fresh).await;
     fresh.call("DELETE", "kv/first", "").await;
-    restore(&agent, point, &[&target[..], &["--include", "kv/first"]].concat()).await.success();
+    restore(&agent, backup, &[&target[..], &["--include", "kv/first"]].concat()).await.success();
     assert_eq!(fresh.get("first").await.0, "dGhlcmU=");
 }

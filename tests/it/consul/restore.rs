@@ -11,10 +11,10 @@ use crate::vault::backup::{
 };
 
 /// Changes one object of each type, checks the plan of a full restore, and runs it.
-async fn assert_full_plan_lists_every_change(consul: &Consul, agent: &Agent, point: u64) {
+async fn assert_full_plan_lists_every_change(consul: &Consul, agent: &Agent, backup: u64) {
     let overwrite = ["--to-consul", "--on-conflict", "overwrite"];
     let preview = async || {
-        restore(agent, point, &[&overwrite[..], &["--dry-run"]].concat()).await.success().json()
+        restore(agent, backup, &[&overwrite[..], &["--dry-run"]].concat()).await.success().json()
     };
     let paths = |list: &Value, field: &str, wanted: Value| -> Vec<String> {
         let items = list.as_array().into_iter().flatten().filter(|item| item[field] == wanted);
@@ -66,11 +66,11 @@ async fn assert_full_plan_lists_every_change(consul: &Consul, agent: &Agent, poi
     );
     assert!(!plan.to_string().contains(token["SecretID"].as_str().expect("a secret")));
 
-    let report = restore(agent, point, &overwrite).await.success().json();
+    let report = restore(agent, backup, &overwrite).await.success().json();
     undo(agent, &report, &[]).await.assert_refused("full", Code::Conflict, &["later writes"]);
     undo(agent, &report, &overwrite[1..]).await.success();
     assert_eq!(consul.get("newer").await.0, "MQ==");
-    restore(agent, point, &overwrite).await.success();
+    restore(agent, backup, &overwrite).await.success();
     let restored = preview().await;
     assert_eq!(
         paths(&restored["plan"], "action", json!("unchanged")),
@@ -104,30 +104,30 @@ async fn consul_restores_partially_fully_and_with_consul_cli() {
     assert_eq!(back_up(&agent).await.1, "unproved cannot read the gossip encryption keys");
     assert_findings(&agent, &["consul-gossip-key"]).await;
     consul.file("token", &consul.token("backup", "acl = \"write\"\nkeyring = \"read\"").await);
-    let point = back_up_complete(&agent).await;
+    let backup = back_up_complete(&agent).await;
     assert_findings(&agent, &[]).await;
-    let shown = show(&agent, point).await;
+    let shown = show(&agent, backup).await;
     assert_eq!(item(&shown, "kv/app/binary")["about"], "key of 2 bytes, flags 42");
     assert_eq!(item(&shown, "keys.json")["secret"], true);
     let out = fleet.scratch("out");
-    restore(&agent, point, &["--to", text(&out)]).await.success();
+    restore(&agent, backup, &["--to", text(&out)]).await.success();
     let keys: Value =
         serde_json::from_slice(&std::fs::read(out.join("keys.json")).expect("keys")).expect("JSON");
     assert_eq!(keys, json!({"acl_bootstrap_token": consul.root, "gossip_keys": [GOSSIP_KEY]}));
 
-    assert_full_plan_lists_every_change(&consul, &agent, point).await;
+    assert_full_plan_lists_every_change(&consul, &agent, backup).await;
 
     consul.call("DELETE", "kv/app?recurse", "").await;
     for key in ["app/binary", "other"] {
         consul.call("PUT", &format!("kv/{key}"), "2").await;
     }
     let app = ["--to-consul", "--include", "kv/app/**"];
-    restore(&agent, point, &app).await.assert_refused(
+    restore(&agent, backup, &app).await.assert_refused(
         "another value",
         Code::Conflict,
         &["kv/app/binary"],
     );
-    let report = restore(&agent, point, &[&app[..], &["--on-conflict", "overwrite"]].concat())
+    let report = restore(&agent, backup, &[&app[..], &["--on-conflict", "overwrite"]].concat())
         .await
         .success()
         .json();
@@ -152,7 +152,7 @@ async fn consul_restores_partially_fully_and_with_consul_cli() {
 
     let mut fresh = Consul::start(test, true).await.expect("it started once");
     let there = ["--to-consul", "--consul-address", &fresh.address(), "--on-conflict", "overwrite"];
-    restore(&agent, point, &there).await.assert_refused(
+    restore(&agent, backup, &there).await.assert_refused(
         "no token of its",
         Code::PermissionDenied,
         &["consul acl bootstrap"],
@@ -160,7 +160,7 @@ async fn consul_restores_partially_fully_and_with_consul_cli() {
     let own = fresh.file("token", &fresh.root);
     fresh.call("DELETE", "kv/first", "").await;
     let report =
-        restore(&agent, point, &[&there[..], &["--consul-token-file", text(&own)]].concat())
+        restore(&agent, backup, &[&there[..], &["--consul-token-file", text(&own)]].concat())
             .await
             .success()
             .json();
@@ -184,13 +184,13 @@ async fn consul_without_acls_needs_only_an_address() {
         consul.address()
     ))
     .await;
-    let point = back_up_complete(&agent).await;
+    let backup = back_up_complete(&agent).await;
     consul.call("DELETE", "kv/first", "").await;
-    restore(&agent, point, &["--to-consul"]).await.assert_refused(
+    restore(&agent, backup, &["--to-consul"]).await.assert_refused(
         "not told to overwrite",
         Code::Conflict,
         &[],
     );
-    restore(&agent, point, &["--to-consul", "--on-conflict", "overwrite"]).await.success();
+    restore(&agent, backup, &["--to-consul", "--on-conflict", "overwrite"]).await.success();
     assert_eq!(consul.get("first").await.0, "dGhlcmU=");
 }

@@ -25,21 +25,21 @@ async fn consul_restore_into_another_cluster_needs_a_flag() {
     let Some(other) = Consul::start(test, false).await else { return };
     other.call("PUT", "kv/first", "other").await;
     let (_fleet, agent) = enroll(&consul).await;
-    let point = back_up_complete(&agent).await;
+    let backup = back_up_complete(&agent).await;
     let address = other.address();
     let full = [&OVERWRITE[..], &["--consul-address", &address]].concat();
     let one_key = [&full[..], &["--include", "kv/first"]].concat();
     for arguments in [&full, &one_key, &[&full[..], &["--dry-run"]].concat()] {
-        let done = restore(&agent, point, arguments).await;
+        let done = restore(&agent, backup, arguments).await;
         done.assert_refused("another cluster", Code::WrongCluster, &["--into-other-consul"]);
     }
     assert_eq!(other.get("first").await.0, "b3RoZXI=");
-    restore(&agent, point, &[&one_key[..], &["--into-other-consul"]].concat()).await.success();
+    restore(&agent, backup, &[&one_key[..], &["--into-other-consul"]].concat()).await.success();
     assert_eq!(other.get("first").await.0, "dGhlcmU=");
 
     // New servers without data need no flag.
     other.call("DELETE", "kv/first", "").await;
-    restore(&agent, point, &full).await.success();
+    restore(&agent, backup, &full).await.success();
     assert_eq!(other.get("first").await.0, "dGhlcmU=");
 }
 
@@ -54,16 +54,16 @@ async fn consul_restore_under_a_running_vault_needs_a_flag() {
     let options = VaultClusterOptions { storage: Some(storage), ..VaultClusterOptions::default() };
     let Some(vault) = Vault::start(test, options).await else { return };
     let (_fleet, agent) = enroll(&consul).await;
-    let point = back_up_complete(&agent).await;
+    let backup = back_up_complete(&agent).await;
     vault.put("secret/first", json!({"is": "newer"})).await;
     consul.call("DELETE", "kv/first", "").await;
     for more in [&[][..], &["--dry-run"], &["--include", "kv/vault/logical/**"]] {
-        let done = restore(&agent, point, &[&OVERWRITE[..], more].concat()).await;
+        let done = restore(&agent, backup, &[&OVERWRITE[..], more].concat()).await;
         done.assert_refused("Vault runs", Code::Conflict, &["--allow-running-vault"]);
     }
-    restore(&agent, point, &["--to-consul", "--include", "kv/first"]).await.success();
+    restore(&agent, backup, &["--to-consul", "--include", "kv/first"]).await.success();
     let allowed = ["--include", "kv/vault/logical/**", "--allow-running-vault"];
-    restore(&agent, point, &[&OVERWRITE[..], &allowed].concat()).await.success();
+    restore(&agent, backup, &[&OVERWRITE[..], &allowed].concat()).await.success();
 }
 
 #[tests::second_tier]
@@ -74,7 +74,7 @@ async fn consul_rejected_key_name_does_not_stop_other_keys() {
         consul.call("PUT", &format!("kv/{key}"), "1").await;
     }
     let (_fleet, agent) = enroll(&consul).await;
-    let point = back_up_complete(&agent).await;
+    let backup = back_up_complete(&agent).await;
     consul.call("DELETE", "kv/app?recurse", "").await;
 
     // Consul 1.21.5 responds with 500 to a key name that contains a space.
@@ -94,7 +94,7 @@ async fn consul_rejected_key_name_does_not_stop_other_keys() {
     .await;
     let address = format!("http://{}", port.address());
     let arguments = ["--to-consul", "--consul-address", &address, "--include", "kv/app/**"];
-    let done = restore(&agent, point, &arguments).await;
+    let done = restore(&agent, backup, &arguments).await;
     assert_eq!(done.exit, 6, "{}", done.stderr);
     assert_eq!(outcome(&done.json(), "kv/app/plain"), "created");
     assert_eq!(consul.get("app/plain").await.0, "MQ==");

@@ -112,12 +112,12 @@ async fn agents_and_users_get_only_external_addresses() {
     let added = fleet.json(0, &["user", "add", "alice", "--role", "viewer"]).await;
     let (token, user_dir) =
         (added["token"].as_str().expect("a token"), fleet.directory().join("alice"));
-    let _ = Cli::without_operator()
+    let _ = Cli::without_user()
         .run(&["user", "enroll", token, "--dir", text(&user_dir)])
         .await
         .success();
     assert_eq!(addresses_in(&user_dir.join("operator.toml")), external);
-    let alice = Cli::with_operator_dir(&user_dir);
+    let alice = Cli::with_user_dir(&user_dir);
     let status = alice.json(&["status"]).await;
     assert_eq!(node_fields(&status, "address"), internal);
     assert_eq!(node_fields(&status, "external_address"), external);

@@ -16,15 +16,15 @@ async fn operations_the_start_page_works_verbatim() {
     let before = site.run(SECRET).await;
     site.install().await;
 
-    let points = async || site.json("strongroom backup list --cluster harbour").await;
-    let first = points().await[0].clone();
+    let backups = async || site.json("strongroom backup list --cluster harbour").await;
+    let first = backups().await[0].clone();
     site.run("kubectl delete secret db -n shop").await;
     until_true("a backup without the Secret", async || {
         // An unchanged backup may have followed it.
-        let points = points().await;
-        let mut points = points.as_array().expect("a list").iter();
-        let is_later = |point: &Value| point["sequence"].as_u64() > first["sequence"].as_u64();
-        points.any(|point| is_later(point) && point["unchanged"] == false)
+        let backups = backups().await;
+        let mut backups = backups.as_array().expect("a list").iter();
+        let is_later = |backup: &Value| backup["sequence"].as_u64() > first["sequence"].as_u64();
+        backups.any(|backup| is_later(backup) && backup["unchanged"] == false)
     })
     .await;
 

@@ -100,7 +100,7 @@ async fn fleet_init_bad_input_is_refused_and_leaves_nothing() {
     let at = |name: &str| directory.path().join(name).display().to_string();
     let (public, secret) = (at("keys/recovery.pub"), at("keys/recovery.key"));
     let made = ["key", "init", "--out", &at("keys"), "--seed-file", &secret];
-    let _ = Cli::without_operator().run(&made).await.success();
+    let _ = Cli::without_user().run(&made).await.success();
     let there = at("there");
     std::fs::create_dir(&there).expect("made");
     std::fs::write(directory.path().join("there/file"), "somebody's").expect("made");
@@ -122,7 +122,7 @@ async fn fleet_init_bad_input_is_refused_and_leaves_nothing() {
         ];
         let usual = usual.iter().filter(|pair| pair[0] != change[0]).flatten();
         arguments.extend(usual.map(AsRef::as_ref).chain(change));
-        let done = Cli::without_operator().run(&arguments).await;
+        let done = Cli::without_user().run(&arguments).await;
         done.assert_refused(what, code, parts);
         let mut left: Vec<_> = std::fs::read_dir(directory.path())
             .expect("readable")
@@ -237,15 +237,15 @@ async fn assert_invalid_tokens_rejected(fleet: &mut BootstrappedFleet, used: &st
     assert_refused("a guessed token", guessed, Code::PermissionDenied, &[word]);
 
     // Create a token through the API, so that its secret is known.
-    let operator = TestPrincipal::from_files(&fleet.admin());
+    let user = TestPrincipal::from_files(&fleet.admin());
     let make = |secret: &[u8; 32], name: &str, ttl_ms| v1::CreateJoinTokenRequest {
-        write_id: Some(operator.write_id()),
+        write_id: Some(user.write_id()),
         token_hash: join_token_hash(id, secret).to_vec().into(),
         name: name.to_owned(),
         address: format!("{name}.example:7401"),
         ttl_ms,
     };
-    let made = operator.fleet(&address).create_join_token(make(&secret, "four", 60_000)).await;
+    let made = user.fleet(&address).create_join_token(make(&secret, "four", 60_000)).await;
     assert!(made.answer().is_ok());
     let strange = FleetId::random(&SystemRandom);
     let refused = ask(strange, secret, request.clone(), "").await;
@@ -268,7 +268,7 @@ async fn assert_invalid_tokens_rejected(fleet: &mut BootstrappedFleet, used: &st
 
     // Poll with a wrong address until the token expires, so that polling cannot consume it.
     SystemRandom.fill(&mut secret);
-    let made = operator.fleet(&address).create_join_token(make(&secret, "five", 700)).await;
+    let made = user.fleet(&address).create_join_token(make(&secret, "five", 700)).await;
     assert!(made.answer().is_ok());
     let request = key.request().expect("a request");
     until_true("the token is over", async || {

@@ -126,7 +126,7 @@ async fn hosts_three_survive_leader_partition() {
     let key = agent.host.directory().join("kek.key");
     let arguments = ["restore", "--cluster", "harbour", "--to"];
     let mut command = fleet.hosts[leader].command(&["--operator-dir"]);
-    command.arg(fleet.operator()).args(arguments).arg(&to).arg("--kek").arg(key);
+    command.arg(fleet.user_dir()).args(arguments).arg(&to).arg("--kek").arg(key);
     let _ = Cli::finish(command).await.success();
     assert_eq!(std::fs::read_to_string(to.join("a")).expect("restored"), "after");
 }
@@ -164,7 +164,7 @@ async fn invariant_s1_partitioned_leader_cannot_finish_snapshot() {
     let cut = u8::try_from(leader).expect("three");
     let others: Vec<u8> = (1..=3).filter(|number| *number != cut).collect();
     // The CLI that saves the snapshot can reach all three nodes, and tries the leader first.
-    let operator_at = |name: &str, order: &[u8]| {
+    let user_at = |name: &str, order: &[u8]| {
         let addresses = order.iter().map(|n| fleet.hosts[usize::from(*n) - 1].address().to_owned());
         let directory = fleet.directory().join(name);
         let _ = Cli::for_fleet(&directory, &addresses.collect::<Vec<_>>(), &fleet.admin());
@@ -172,17 +172,17 @@ async fn invariant_s1_partitioned_leader_cannot_finish_snapshot() {
     };
     let out = fleet.directory().join("cut.snapshot");
     let mut saver = agent.host.command(&["--operator-dir"]);
-    saver.arg(operator_at("saver", &[cut, others[0], others[1]]));
+    saver.arg(user_at("saver", &[cut, others[0], others[1]]));
     saver.args(["snapshot", "save", "--include-bundles", "--limit", "2000000"]).arg(&out);
     let saving = tokio::spawn(Cli::finish(saver));
     wait_for_partial_snapshot(&out).await;
     let both_ways = others.iter().flat_map(|other| [(cut, *other), (*other, cut)]);
     net.partition(&both_ways.collect::<Vec<_>>());
-    let operator = operator_at("writer", &others);
+    let user_dir = user_at("writer", &others);
     let key = hex::encode([7; 32]);
     until_true("the others have a leader, and write", async || {
         let mut writer = agent.host.command(&["--operator-dir"]);
-        writer.arg(&operator).args(["cluster", "register", "quay", "--signing-key", &key]);
+        writer.arg(&user_dir).args(["cluster", "register", "quay", "--signing-key", &key]);
         Cli::finish(writer).await.exit == 0
     })
     .await;

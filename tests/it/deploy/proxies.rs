@@ -88,7 +88,7 @@ async fn serve(
 
 /// Runs `status` as a user who knows only `address`.
 async fn status(fleet: &Fleet, address: &str, variables: &[(&str, &str)]) -> CliOutput {
-    let (directory, admin) = (tempfile::tempdir().unwrap(), fleet.operator(Role::Admin));
+    let (directory, admin) = (tempfile::tempdir().unwrap(), fleet.user(Role::Admin));
     let cli = Cli::for_fleet(directory.path(), &[address.to_owned()], admin.files());
     let mut command = cli.command(&["status"]);
     command.envs(variables.iter().copied());

@@ -68,7 +68,7 @@ async fn bad_input_coordinator_config_errors_give_location_and_fix() {
     problems.assert_none();
     // A missing config file, and another node's certificate.
     let done =
-        Cli::without_operator().run(&["coordinator", "run", "--config", "/nowhere/c.toml"]).await;
+        Cli::without_user().run(&["coordinator", "run", "--config", "/nowhere/c.toml"]).await;
     done.assert_refused("no file", Code::InvalidConfig, &["/nowhere/c.toml", "os error 2"]);
     let _ = fleet.pki.issue("node-1", Who::Coordinator(NodeId::new(2)));
     let mut command = fleet.node(1).command();
@@ -142,9 +142,9 @@ async fn bad_input_agent_config_and_key_errors_are_actionable() {
 
     // Errors in the operator directory.
     let empty = fleet.scratch("empty").display().to_string();
-    let done = Cli::without_operator().run(&["--operator-dir", &empty, "status"]).await;
+    let done = Cli::without_user().run(&["--operator-dir", &empty, "status"]).await;
     done.assert_refused("no operator.toml", Code::InvalidConfig, &["operator.toml", "--user-dir"]);
-    let admin = fleet.operator(Role::Admin);
+    let admin = fleet.user(Role::Admin);
     let odd = fleet.scratch("odd");
     let cli = Cli::for_fleet(&odd, &fleet.addresses(), admin.files());
     let path = odd.join("operator.toml");

@@ -10,7 +10,7 @@ use tests::servers::peers::{client, clients_available, tied_to_stdin};
 use tests::wait::until_true;
 use tests::{BootstrappedFleet, Cli, text};
 
-use crate::access::enroll::{EnrolledAgent, cluster_token, enroll_operator, loopback, operate};
+use crate::access::enroll::{EnrolledAgent, cluster_token, enroll_user, loopback, operate};
 
 /// Fetches the schema with Python's reflection library, which supports only `v1alpha`.
 const REFLECTION: &str = "\
@@ -46,7 +46,7 @@ async fn grpc_clients_watch_through_restart_and_renewal() {
     let status = fleet.json(0, &["status"]).await;
     let first = status["clusters"][0]["points"].as_u64().expect("points");
 
-    let dashboard = enroll_operator(&fleet, "dashboard", "viewer", &[]).await;
+    let dashboard = enroll_user(&fleet, "dashboard", "viewer", &[]).await;
     let ends = SystemClock.now().plus_millis(48_000);
     // Nothing listens on the first address.
     let nobody = tests::host::ports::Port::reserve();
@@ -125,7 +125,7 @@ async fn grpc_python_backup_waits_and_names_failed_clusters() {
         agents.push(agent);
     }
     std::fs::remove_dir_all(agents[1].directory.with_extension("source")).expect("removed");
-    let user = enroll_operator(&fleet, "pipeline", "operator", &[]).await;
+    let user = enroll_user(&fleet, "pipeline", "operator", &[]).await;
     let status = fleet.json(0, &["status"]).await;
     // Nothing listens on the first address.
     let nobody = tests::host::ports::Port::reserve();

@@ -72,7 +72,7 @@ async fn changes_makes_five_requests_for_each_cluster() {
         }
     }
     let certificate = fleet.pki.issue("proxy", Principal::Coordinator(NodeId::new(1)));
-    let admin = fleet.operator(Role::Admin);
+    let admin = fleet.user(Role::Admin);
     let proxy = MaliciousCoordinator::start(&certificate, &fleet.address(1), &admin).await;
     proxy.enable_bulk_reads();
     let cli = Cli::for_fleet(&fleet.scratch("user"), &[proxy.address()], admin.files());

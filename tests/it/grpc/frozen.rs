@@ -21,7 +21,7 @@ async fn grpc_clients_leave_a_frozen_coordinator() {
     let mut fleet = Fleet::start().await;
     let agent = Agent::enroll(&fleet, "harbour", &fleet.scratch("source"), &[]).await;
     agent.backup().await;
-    let (viewer, directory) = (fleet.operator(Role::Viewer), fleet.scratch("viewer"));
+    let (viewer, directory) = (fleet.user(Role::Viewer), fleet.scratch("viewer"));
     let tls = viewer.files();
     for (from, to) in
         [(&tls.ca, "ca.pem"), (&tls.certificate, "operator.pem"), (&tls.key, "operator.key")]

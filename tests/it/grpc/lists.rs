@@ -67,7 +67,7 @@ async fn grpc_lists_handle_fleet_larger_than_one_message() {
         let _ = fleet.run_as_admin(0, verb).await.success();
     }
     let screen =
-        Cli::finish(Cli::with_operator_dir(&fleet.operator()).table_command(&["status"])).await;
+        Cli::finish(Cli::with_user_dir(&fleet.user_dir()).table_command(&["status"])).await;
     let screen = screen.success().stdout;
     assert!(
         crate::cli::status::summary(&screen).starts_with("2200 of 2200 ")
@@ -79,7 +79,7 @@ async fn grpc_lists_handle_fleet_larger_than_one_message() {
 #[tests::simulated(second_tier)]
 async fn grpc_lists_support_filters_ordering_names_and_ids() {
     let fleet = Fleet::start().await;
-    let (address, admin, cli) = (fleet.address(1), fleet.operator(Role::Admin), fleet.admin_cli());
+    let (address, admin, cli) = (fleet.address(1), fleet.user(Role::Admin), fleet.admin_cli());
     let mut client = admin.fleet(&address);
     let mut quay = RawCluster::register(&fleet, "quay").await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
@@ -163,18 +163,18 @@ async fn grpc_lists_support_filters_ordering_names_and_ids() {
         assert_eq!(names.join(" "), expected, "{request:?}");
     }
 
-    let mut acts = ActsClient::new(admin.channel(&address));
+    let mut changes = ActsClient::new(admin.channel(&address));
     for (cluster_name, sequence) in
         [(harbour.id.to_string(), 1), ("harbour".into(), 2), ("quay".into(), 1)]
     {
         let until_ms = tests::env().clock.now().as_millis() + 3_600_000;
         let hold = v1::HoldPointRequest { write_id: None, cluster_name, sequence, until_ms };
-        acts.hold_point(hold).await.answer().expect("it is held");
+        changes.hold_point(hold).await.answer().expect("it is held");
     }
     let mut request =
         v1::ListHoldsRequest { cluster: "harbour".into(), page_size: 1, ..Default::default() };
     for sequence in [1, 2] {
-        let page = acts.list_holds(request.clone()).await.answer().expect("a page");
+        let page = changes.list_holds(request.clone()).await.answer().expect("a page");
         assert_eq!(
             (page.holds[0].sequence, page.holds.len(), page.total_size),
             (sequence, 1, Some(2))
@@ -192,17 +192,17 @@ async fn grpc_lists_support_filters_ordering_names_and_ids() {
         .answer()
         .expect("keys");
     assert_eq!((keys.clusters.len(), keys.total_size), (1, Some(2)));
-    let mut enrolment = EnrolmentClient::new(admin.channel(&address));
+    let mut enrollment = EnrolmentClient::new(admin.channel(&address));
     for cluster in [quay.id.to_string(), "pier".to_owned()] {
         let request = v1::RevokeRequest { cluster, ..Default::default() };
-        enrolment.revoke(request).await.answer().expect("it is revoked");
+        enrollment.revoke(request).await.answer().expect("it is revoked");
     }
     let request = v1::ListEnrolmentsRequest {
         selector: term("env", "prod"),
         page_size: 1,
         ..Default::default()
     };
-    let page = enrolment.list_enrolments(request).await.answer().expect("a page");
+    let page = enrollment.list_enrolments(request).await.answer().expect("a page");
     assert_eq!((page.parties.len(), page.total_size), (1, Some(2)));
 
     check_finding_filters(&fleet, &admin, &harbour).await;
@@ -225,7 +225,7 @@ async fn grpc_lists_support_filters_ordering_names_and_ids() {
         .expect("a name");
     let request =
         v1::RequestActRequest { delete_cluster: quay.id.to_string(), ..Default::default() };
-    let refused = acts.request_act(request).await.answer();
+    let refused = changes.request_act(request).await.answer();
     assert_refused("both", refused, Code::InvalidArgument, &[&quay.id.to_string(), "quay"]);
 }
 

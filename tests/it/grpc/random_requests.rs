@@ -111,7 +111,7 @@ async fn bad_input_random_requests_cause_no_internal_errors() {
     let all = messages(&schema);
     let seed = 20_261_217;
     let mut made = RandomMessageGenerator { all: &all, rng: Rng::with_seed(seed) };
-    let (admin, viewer) = (fleet.operator(Role::Admin), fleet.operator(Role::Viewer));
+    let (admin, viewer) = (fleet.user(Role::Admin), fleet.user(Role::Viewer));
     let gone = Who::Agent(ClusterId::from_bytes([7; 16]));
     let gone = TestPrincipal::from_files(&fleet.pki.issue("gone", gone));
     let callers: [(&str, &TestPrincipal); 4] = [

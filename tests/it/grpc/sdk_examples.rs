@@ -21,7 +21,7 @@ async fn sdk_examples_work_against_a_fleet() {
 
     let directory = fleet.directory().join("examples");
     std::fs::create_dir(&directory).expect("a directory");
-    symlink(fleet.operator(), directory.join("operator")).expect("a link");
+    symlink(fleet.user_dir(), directory.join("operator")).expect("a link");
     std::fs::copy(agent.directory.join("state/kek.key"), directory.join("harbour.key"))
         .expect("a key");
     std::fs::copy(fleet.directory().join("keys/recovery.pub"), directory.join("recovery.pub"))
@@ -42,7 +42,7 @@ async fn sdk_examples_work_against_a_fleet() {
     assert!(run("fleet_status").await.starts_with("harbour: "));
     let (token, user) = (run("invite_user").await, directory.join("dashboard"));
     let enroll = ["user", "enroll", token.trim(), "--dir", text(&user)];
-    assert_eq!(Cli::without_operator().run(&enroll).await.success().json()["role"], "viewer");
+    assert_eq!(Cli::without_user().run(&enroll).await.success().json()["role"], "viewer");
     assert!(run("initialize_fleet").await.ends_with("coordinator/coordinator.toml\n"));
     assert!(directory.join("coordinator/coordinator.toml").is_file());
 }

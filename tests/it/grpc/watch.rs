@@ -44,8 +44,8 @@ fn describe_update(update: &v1::Update) -> String {
             format!("epoch {} {labels:?}{}", row.epoch, if row.revoked { " revoked" } else { "" })
         }
         What::ClusterDeleted(_) => "deleted".to_owned(),
-        What::Point(point) => format!("point {}", point.sequence),
-        What::PointsRemoved(points) => format!("removed {:?}", points.sequences),
+        What::Point(backup) => format!("point {}", backup.sequence),
+        What::PointsRemoved(backups) => format!("removed {:?}", backups.sequences),
         What::Finding(finding) => format!("finding {}", finding.kind),
         What::FindingCleared(finding) => format!("cleared {}", finding.kind),
         What::Hold(hold) => format!("hold {}", hold.sequence),
@@ -68,8 +68,7 @@ async fn collect_updates(mut answers: WatchStream, index: u64) -> Vec<String> {
 #[tests::simulated(second_tier)]
 async fn grpc_watch_resumes_from_list_on_any_coordinator() {
     let mut fleet = Fleet::start().await;
-    let (address, cli, viewer) =
-        (fleet.address(1), fleet.admin_cli(), fleet.operator(Role::Viewer));
+    let (address, cli, viewer) = (fleet.address(1), fleet.admin_cli(), fleet.user(Role::Viewer));
     let mut quay = RawCluster::register(&fleet, "quay").await;
     let listed = fleet.status(1).await.read;
     let live = watch(&viewer, &address, after(None)).await.expect("a watch");
@@ -152,7 +151,7 @@ async fn grpc_watch_resumes_from_list_on_any_coordinator() {
 async fn grpc_watch_before_snapshot_returns_oldest_index() {
     let settings = TestFleetSettings { snapshot_every_entries: 10, ..TestFleetSettings::default() };
     let mut fleet = Fleet::start_with(settings).await;
-    let (address, viewer) = (fleet.address(1), fleet.operator(Role::Viewer));
+    let (address, viewer) = (fleet.address(1), fleet.user(Role::Viewer));
     let listed = fleet.status(1).await.read.expect("a place");
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
     let refused = until("node 2 begins at a later snapshot", async || {
@@ -217,7 +216,7 @@ async fn grpc_watch_delivers_exactly_once_across_leader_kills() {
         fleet.node(node).edit_config("[raft]", quick);
     }
     fleet.start_and_wait().await;
-    let admin = fleet.operator(Role::Admin);
+    let admin = fleet.user(Role::Admin);
     let client = admin.retrying_client(fleet.addresses());
     let register = async |n: usize| {
         let request = v1::RegisterClusterRequest {

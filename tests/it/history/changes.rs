@@ -35,7 +35,7 @@ pub(crate) fn entry<'v>(list: &'v Value, pointer: &str, text: &str) -> &'v Value
     found.unwrap_or_else(|| panic!("no {text} in {list}"))
 }
 
-pub(crate) fn point(agent: &Agent, number: u64) -> String {
+pub(crate) fn backup(agent: &Agent, number: u64) -> String {
     format!("{}@{number}", agent.cluster)
 }
 
@@ -54,14 +54,14 @@ async fn cluster(fleet: &Fleet, name: &str) -> Agent {
 async fn changes_show_file_diffs_and_hide_keys() {
     let fleet = SharedFleet::fleet().await;
     let agent = cluster(&fleet, fleet.cluster()).await;
-    let mut points = Vec::new();
+    let mut backups = Vec::new();
     for (dish, fill) in [("soup", 1), ("stew", 2), ("pie\u{1b}[2J", 2)] {
         write(&agent, "menu", format!("today\n{dish}\n"));
         write(&agent, "safe.key", format!("hunter-{dish}\n"));
         write(&agent, "photo", [0, fill]);
         write(&agent, "huge", vec![b'a' + fill; 3 << 20]);
         write(&agent, "long", format!("{fill}\n").repeat(100));
-        points.push(point(&agent, agent.backup().await));
+        backups.push(backup(&agent, agent.backup().await));
     }
     std::fs::set_permissions(agent.source.join("menu"), PermissionsExt::from_mode(0o600))
         .expect("set");
@@ -87,7 +87,7 @@ async fn changes_show_file_diffs_and_hide_keys() {
     .await;
     assert_eq!(keys.stdout.matches("secret content differs (hidden)").count(), 2);
 
-    let diff = ["backup", "diff", &points[0], &points[1]];
+    let diff = ["backup", "diff", &backups[0], &backups[1]];
     let changed = &run_json_output(&[&agent], &diff).await["changed"];
     assert_eq!(entry(changed, "/new/path", "menu")["lines"][3], "+ stew");
     assert_eq!(entry(changed, "/new/path", "long")["more_lines"], 161);
@@ -106,7 +106,7 @@ async fn changes_show_file_diffs_and_hide_keys() {
 
     // A set of exports can have gaps, like a fleet that has pruned backups.
     let mut from = vec!["backup".to_owned(), "history".into(), "menu".into()];
-    for name in [&points[1], &point(&agent, private)] {
+    for name in [&backups[1], &backup(&agent, private)] {
         let file = fleet.scratch("files").join(name);
         let _ = agent.cli.json(&["backup", "export", "--point", name, "--out", text(&file)]).await;
         from.extend(["--from".to_owned(), text(&file).to_owned()]);
@@ -131,7 +131,7 @@ async fn changes_between_clusters_compare_contents() {
         write(agent, "same/large", vec![7; 3 << 20]);
         write(agent, "huge", vec![7; 33 << 20]);
     }
-    let (old, new) = (point(&one, one.backup().await), point(&other, other.backup().await));
+    let (old, new) = (backup(&one, one.backup().await), backup(&other, other.backup().await));
     let diff = ["backup", "diff", &old, &new];
     let output = run_human_output(&[&other, &one], &diff).await.success().stdout;
     let expected = "? file huge (may differ)\n    (not compared: large, and encrypted with different keys; same size, 33.0 MiB)\n\
@@ -164,7 +164,7 @@ async fn changes_group_clusters_and_report_unreadable_ones() {
     let mut times = Vec::new();
     for agent in [dock, lab, quay] {
         write(agent, "web/app.conf", format!("{}\n1\n2\n3\nport = 2\n", agent.cluster));
-        let shown = agent.cli.json(&["backup", "show", &point(agent, agent.backup().await)]).await;
+        let shown = agent.cli.json(&["backup", "show", &backup(agent, agent.backup().await)]).await;
         times.push(tests::agent::text(&shown, "committed"));
     }
     std::fs::remove_file(dock.source.join("till/prices")).expect("removed");
@@ -258,7 +258,7 @@ async fn changes_are_reported_across_key_lineages() {
     assert_eq!(changes[0]["lines"], json!(["@@ line 1", "- soup", "+ stew"]));
     let one = run_human_output(&[&agent], &ask).await;
     assert_eq!(one.exit, i32::from(Code::Partial.exit_code()));
-    assert!(one.stdout.contains(&format!("NOT READ: {}: ", point(&agent, 1))));
+    assert!(one.stdout.contains(&format!("NOT READ: {}: ", backup(&agent, 1))));
 }
 
 /// Set `STRONGROOM_CHANGES=FILES,POINTS` to run this as a benchmark.
@@ -266,7 +266,7 @@ async fn changes_are_reported_across_key_lineages() {
 async fn changes_in_many_backups_are_reported_once() {
     let size = std::env::var("STRONGROOM_CHANGES").unwrap_or_else(|_| "100,25".to_owned());
     let numbers: Vec<usize> = size.split(',').map(|of| of.parse().expect("a number")).collect();
-    let [files, points] = numbers[..] else { panic!("FILES,POINTS") };
+    let [files, backups] = numbers[..] else { panic!("FILES,POINTS") };
     let fleet = SharedFleet::fleet().await;
     let agent = cluster(&fleet, fleet.cluster()).await;
     let name = |number: usize| format!("space-{:03}/object-{number:05}", number / 100);
@@ -275,13 +275,13 @@ async fn changes_in_many_backups_are_reported_once() {
     };
     (0..files).for_each(|number| write(&agent, &name(number), content(number, 0)));
     let mut last = agent.backup().await;
-    for round in 1..points {
+    for round in 1..backups {
         // Every tenth change modifies the same file.
         let number = if round % 10 == 0 { 0 } else { 1 + round * 37 % (files - 1) };
         write(&agent, &name(number), content(number, round));
         last = agent.backup().await;
     }
-    let recent = agent.cli.json(&["backup", "show", &point(&agent, last - 19)]).await;
+    let recent = agent.cli.json(&["backup", "show", &backup(&agent, last - 19)]).await;
     let timed = async |arguments: &[&str]| {
         let (mut times, mut answer) = (Vec::new(), Value::Null);
         for _ in 0..if files > 100 { 5 } else { 1 } {
@@ -302,11 +302,11 @@ async fn changes_in_many_backups_are_reported_once() {
             .count()
     };
     let changes = ["changes", "--cluster", &agent.cluster, "--since"];
-    assert_eq!(number(timed(&[&changes[..], &["1d ago"]].concat()).await), points - 1);
+    assert_eq!(number(timed(&[&changes[..], &["1d ago"]].concat()).await), backups - 1);
     let since = tests::agent::text(&recent, "committed");
     assert_eq!(number(timed(&[&changes[..], &[&since]].concat()).await), 20);
     let history = timed(&["backup", "history", &name(0), "--cluster", &agent.cluster]).await;
-    assert_eq!(history["items"][0]["states"].as_array().map(Vec::len), Some(points.div_ceil(10)));
-    let diff = timed(&["backup", "diff", &point(&agent, 1), &point(&agent, last)]).await;
+    assert_eq!(history["items"][0]["states"].as_array().map(Vec::len), Some(backups.div_ceil(10)));
+    let diff = timed(&["backup", "diff", &backup(&agent, 1), &backup(&agent, last)]).await;
     assert_eq!(diff["changed"][0]["lines"][3], "- round: 0");
 }

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use tests::servers::consul::Consul;
 use tests::{Agent, KubeServer, SharedFleet, text};
 
-use crate::history::changes::{entry, point, run_human_output, run_json_output};
+use crate::history::changes::{backup, entry, run_human_output, run_json_output};
 use crate::history::contents::find_secret;
 use crate::neuvector::backup::{change, start_neuvector};
 use crate::vault::backup::{back_up_complete, enroll_agent, start_vault};
@@ -18,8 +18,8 @@ async fn states(agent: &Agent, name: &str) -> Value {
 
 /// Returns the combined text and JSON output of `backup diff`, `history` and `changes` for
 /// two backups.
-async fn combined_output(agent: &Agent, points: [u64; 2]) -> String {
-    let ([old, new], mut output) = (points.map(|number| point(agent, number)), String::new());
+async fn combined_output(agent: &Agent, backups: [u64; 2]) -> String {
+    let ([old, new], mut output) = (backups.map(|number| backup(agent, number)), String::new());
     let history = ["backup", "history", "**", "--cluster", &agent.cluster];
     let changes = ["changes", "--all", "--cluster", &agent.cluster];
     for verb in [&["backup", "diff", &old, &new][..], &history, &changes] {
@@ -100,10 +100,10 @@ async fn kubernetes_changes_are_grouped_and_hide_secret_values() {
     // Another cluster with the same objects differs only in its encryption keys.
     let name = format!("{}-twin", fleet.cluster());
     let twin = Agent::enroll_with(&fleet, &name, &directory, &tables).await;
-    let theirs = point(&twin, twin.backup().await);
+    let theirs = backup(&twin, twin.backup().await);
     for (ours, changed) in [(second, 0), (first, 3)] {
         let diff =
-            run_json_output(&[&agent, &twin], &["backup", "diff", &point(&agent, ours), &theirs])
+            run_json_output(&[&agent, &twin], &["backup", "diff", &backup(&agent, ours), &theirs])
                 .await;
         assert_eq!(diff["changed"].as_array().map(Vec::len), Some(changed));
         assert!(!diff.to_string().contains("hunter"));
@@ -214,7 +214,7 @@ async fn neuvector_changes_show_only_policy_values() {
     let failed = agent.backup().await;
     let rule = states(&agent, "object/config/policy/default/rule/3").await;
     let command = rule[0]["command"].as_str().expect("a restore command");
-    let names = |number| command.contains(&format!("--backup {} ", point(&agent, number)));
+    let names = |number| command.contains(&format!("--backup {} ", backup(&agent, number)));
     // The watcher may have added backups in between.
     assert!((second..failed).any(names), "{command}");
     let registry = states(&agent, "object/config/registry/quay-hub").await;

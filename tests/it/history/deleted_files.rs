@@ -32,12 +32,12 @@ async fn history_finds_deleted_file() {
     std::fs::remove_file(&menu).expect("removed");
     let gone = agent.backup().await;
     let unchanged = agent.backup().await;
-    let point = |number: u64| format!("{}@{number}", agent.cluster);
+    let backup = |number: u64| format!("{}@{number}", agent.cluster);
 
     // The newest backup lacks the file, so the error names the last one that has it.
     let out = fleet.scratch("out").join("restored");
     let lost = agent.restore(&["--include", "menu*"], &out).await;
-    let parts = ["menu[1].txt", &point(stew), "--at before-deletion"];
+    let parts = ["menu[1].txt", &backup(stew), "--at before-deletion"];
     lost.assert_refused("what is gone", Code::NothingMatches, &parts);
     let never = agent.restore(&["--include", "desserts"], &out).await;
     never.assert_refused(
@@ -50,12 +50,12 @@ async fn history_finds_deleted_file() {
     let kek = agent.kek();
     let kek = kek.to_str().expect("UTF-8");
     let ask = ["backup", "history", "menu[1].txt", "--cluster", &agent.cluster, "--kek", kek];
-    let (given, to) = (point(gone), out.to_str().expect("UTF-8"));
+    let (given, to) = (backup(gone), out.to_str().expect("UTF-8"));
     let by_id = ["restore", &given, "--include", "menu*", "--to", to, "--kek", kek];
-    let how = format!("--backup {}", point(stew));
+    let how = format!("--backup {}", backup(stew));
     agent.cli.run(&by_id).await.assert_refused("a positional ID", Code::NothingMatches, &[&how]);
     let history = agent.cli.json(&ask).await;
-    let state = |change: &str, first, last| (change.to_owned(), point(first), point(last));
+    let state = |change: &str, first, last| (change.to_owned(), backup(first), backup(last));
     assert_eq!(
         states(&history),
         [
@@ -80,13 +80,13 @@ async fn history_finds_deleted_file() {
     for number in [soup, gone, stew] {
         let file = fleet.scratch("files").join(format!("{number}.srx"));
         let file = file.to_str().expect("UTF-8").to_owned();
-        let export = ["backup", "export", "--point", &point(number), "--out", &file];
+        let export = ["backup", "export", "--point", &backup(number), "--out", &file];
         let _ = agent.cli.json(&export).await;
         from.extend(["--from".into(), file]);
     }
     let from: Vec<&str> = from.iter().map(String::as_str).collect();
     assert_eq!(
-        states(&Cli::without_operator().json(&from).await),
+        states(&Cli::without_user().json(&from).await),
         [state("deleted", gone, gone), state("changed", stew, stew), state("added", soup, soup)]
     );
 }

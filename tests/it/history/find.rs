@@ -4,7 +4,7 @@ use proto_types::Code;
 use serde_json::{Value, json};
 use tests::{Agent, Cli, Fleet};
 
-use super::changes::{entry, point, run_human_output, run_json_output};
+use super::changes::{backup, entry, run_human_output, run_json_output};
 
 fn column(list: &Value, key: &str) -> Value {
     list.as_array().expect("a list").iter().map(|one| one[key].clone()).collect()
@@ -20,14 +20,14 @@ async fn find_reports_lifetimes_and_working_restore_commands() {
     }
     dock.backup().await;
     std::fs::write(quay.source.join("prices"), "kept").expect("written");
-    let (menu, mut points) = (quay.source.join("Menu"), Vec::new());
+    let (menu, mut backups) = (quay.source.join("Menu"), Vec::new());
     for dish in [Some("soup"), None, Some("stew"), Some("salad"), None] {
         match dish {
             Some(dish) => std::fs::write(&menu, dish).expect("written"),
             None => std::fs::remove_file(&menu).expect("removed"),
         }
-        points.push(point(&quay, quay.backup().await));
-        if points.len() == 2 {
+        backups.push(backup(&quay, quay.backup().await));
+        if backups.len() == 2 {
             quay.cli.json(&["cluster", "rotate-kek", "quay"]).await;
         }
     }
@@ -35,7 +35,7 @@ async fn find_reports_lifetimes_and_working_restore_commands() {
     let both = [&dock, &quay];
     let found = run_json_output(&both, &["find", "mENU"]).await;
     assert_eq!(column(&found["items"], "state"), json!(["deleted", "present"]));
-    assert_eq!(column(&found["items"], "last_point"), json!([points[3], "dock@1"]));
+    assert_eq!(column(&found["items"], "last_point"), json!([backups[3], "dock@1"]));
     let periods = &found["items"][0]["periods"];
     // The third `backup now` commits its change, and then a second backup with the new key.
     assert_eq!(column(periods, "first_point"), json!(["quay@3", "quay@1"]));

@@ -83,7 +83,7 @@ impl Site {
         command.env("PATH", format!("{}:{path}", text(&self.path("bin"))));
         command.env("HOME", self.fleet.directory());
         command.env("KUBECONFIG", self.server().kubeconfig("admin"));
-        command.env("STRONGROOM_USER_DIR", self.fleet.operator());
+        command.env("STRONGROOM_USER_DIR", self.fleet.user_dir());
         Cli::finish(command).await
     }
 
@@ -115,7 +115,7 @@ impl Site {
         config["settings"]["sources"][0]["kubeconfig"] = json!(kubeconfig);
         config["settings"]["metrics_listen"] = json!("127.0.0.1:0");
         std::fs::write(at("pod.json"), config.to_string()).expect("a file");
-        let mut command = Cli::without_operator().command(&["--log", "json", "agent", "up"]);
+        let mut command = Cli::without_user().command(&["--log", "json", "agent", "up"]);
         command.args(["--config", text(&at("pod.json")), "--dir", text(&at("pod"))]);
         let pod = Process::start("agent", &mut command, &at("pod.log"));
         self.pod = Some(pod);

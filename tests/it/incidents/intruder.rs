@@ -74,8 +74,8 @@ async fn incident_intruder_objects_are_named_and_pruned() {
     // Recording the selection is not a change.
     assert_eq!(shell.agent.backup().await, 2);
     let listed = shell.agent.cli.json(&["backup", "list", "--cluster", &shell.agent.cluster]).await;
-    let mut points = listed.as_array().or_else(|| listed["points"].as_array()).unwrap().iter();
-    assert!(points.any(|it| it["sequence"] == 2 && it["added_bytes"] == 0), "{listed}");
+    let mut backups = listed.as_array().or_else(|| listed["points"].as_array()).unwrap().iter();
+    assert!(backups.any(|it| it["sequence"] == 2 && it["added_bytes"] == 0), "{listed}");
     shell.run(INTRUSION).await;
     let exists = async |object: &str| {
         !shell.run(&format!("kubectl get {object} --ignore-not-found -o name")).await.is_empty()

@@ -120,12 +120,17 @@ async fn incident_wrong_restore_is_undone() {
         .await;
     assert!(saved.contains("hotfix"));
     let audit = site.json("strongroom audit list harbour --limit 0").await;
-    let results = |act: &str, result: &str| -> Vec<String> {
-        let entries = audit.as_array().expect("a list").iter().filter(|entry| entry["act"] == act);
+    let results = |action: &str, result: &str| -> Vec<String> {
+        let entries =
+            audit.as_array().expect("a list").iter().filter(|entry| entry["act"] == action);
         let texts = entries.filter_map(|entry| entry["subject"]["text"].as_str());
         texts.filter(|text| text.starts_with(result)).map(str::to_owned).collect()
     };
-    assert_eq!(["restore", "undo"].map(|act| results(act, "succeeded").len()), [1, 1], "{audit}");
+    assert_eq!(
+        ["restore", "undo"].map(|action| results(action, "succeeded").len()),
+        [1, 1],
+        "{audit}"
+    );
     let refused = results("undo", "failed");
     assert_eq!(refused.iter().filter(|text| text.contains(" 0 overwritten")).count(), 3, "{audit}");
 

@@ -113,7 +113,7 @@ async fn coordinators_refuse_unreviewed_grants_from_any_client() {
     let snapshot = fleet.scratch("snapshots").join("fleet.snapshot");
     root.json(&format!("snapshot save {} --include-bundles", text(&snapshot))).await;
     root.json(&bob.grant("--all --no-wait")).await;
-    let admin = fleet.operator(Role::Admin);
+    let admin = fleet.user(Role::Admin);
     let mut client = AccessClient::new(admin.channel(&fleet.address(1)));
     let log = client.get_access_log(v1::GetAccessLogRequest::default()).await.answer().unwrap();
     lose_and_restore(&mut fleet, text(&snapshot)).await;

@@ -47,15 +47,15 @@ async fn erasure_removes_keys_from_every_node_and_confirms() {
     gone.cli.json(&["backup", "export", "--point", "harbour@1", "--out", &text("1.srx")]).await;
     gone.cli.json(&["snapshot", "save", "--include-bundles", &text("all.srs")]).await;
 
-    let viewer = fleet.operator(Role::Viewer);
+    let viewer = fleet.user(Role::Viewer);
     let mut needles = Vec::new();
     let address = fleet.address(2);
     for agent in [&gone, &stays] {
         let request =
             v1::ListPointsRequest { cluster_name: agent.cluster.clone(), ..Default::default() };
         let listed = viewer.catalog(&address).list_points(request).await.answer().expect("listed");
-        let point = &listed.points[0];
-        for (kind, id) in [("keys", &point.key_bundle_id), ("wraps", &point.wraps_id)] {
+        let backup = &listed.points[0];
+        for (kind, id) in [("keys", &backup.key_bundle_id), ("wraps", &backup.wraps_id)] {
             let id = BundleId::from_slice(id).expect("an id");
             let read = read_bundle(&viewer, &address, id).await.expect("read");
             needles.push((agent.cluster.clone(), kind, middle(&read)));
@@ -93,7 +93,7 @@ async fn erasure_removes_keys_from_every_node_and_confirms() {
         .filter_map(|c| c["what"].as_str())
         .collect();
     assert_eq!(kinds, ["export", "snapshot"], "{asked}");
-    let second = Who::Operator { name: "second".to_owned(), role: Role::Admin };
+    let second = Who::User { name: "second".to_owned(), role: Role::Admin };
     let second = fleet.pki.issue("operator-second", second);
     let other = fleet.scratch("second");
     let second = Cli::for_fleet(&other, &fleet.addresses(), &second);
@@ -164,12 +164,12 @@ async fn erasure_waits_three_days_on_real_clocks() {
     let first = fleet.admin_cli();
     let asked = first.json(&["cluster", "delete", "harbour"]).await;
     let change_id = asked["act"].as_u64().expect("a number").to_string();
-    let second = Who::Operator { name: "second".to_owned(), role: Role::Admin };
+    let second = Who::User { name: "second".to_owned(), role: Role::Admin };
     let second = fleet.pki.issue("operator-second", second);
     let second = Cli::for_fleet(&fleet.scratch("second"), &fleet.addresses(), &second);
     second.json(&["pending", "approve", &change_id]).await;
     let begun = tests::env().clock.now().as_millis();
-    let admin = fleet.operator(Role::Admin);
+    let admin = fleet.user(Role::Admin);
     let clusters = async || {
         let status = second.json(&["status"]).await;
         status["clusters"].as_array().map(Vec::len)

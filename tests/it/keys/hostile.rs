@@ -10,7 +10,7 @@ use tests::agent::text;
 use tests::cli::Cli;
 use tests::faults::malicious_coordinator::MaliciousCoordinator;
 use tests::host::process::Process;
-use tests::protocol::test_bundles::{ParentBundles, PointFiles, TestFileContent};
+use tests::protocol::test_bundles::{BackupFiles, ParentBundles, TestFileContent};
 use tests::wait::until_true;
 use tests::{Agent, Fleet, GrpcResultExt, TestPrincipal, text as path_str};
 
@@ -23,13 +23,13 @@ async fn newest(fleet: &Fleet, cluster: &str, sequence: u64) -> v1::GetPointResp
         which: Some(v1::get_point_request::Which::Sequence(sequence)),
         stale: false,
     };
-    let viewer = fleet.operator(Role::Viewer);
+    let viewer = fleet.user(Role::Viewer);
     viewer.catalog(&fleet.address(1)).get_point(request).await.answer().expect("a point")
 }
 
 /// Forges a backup as a coordinator could: it knows the IDs and the public recovery key, and uses
 /// its own keys.
-fn forge(fleet: &Fleet, agent: &Agent, second: &v1::Point) -> PointFiles {
+fn forge(fleet: &Fleet, agent: &Agent, second: &v1::Point) -> BackupFiles {
     let random = &SystemRandom;
     let (kek, signing) = (bundle::Kek::generate(random), bundle::SigningKey::generate(random));
     let keyring = bundle::Keyring::create(0, &kek, &signing, tests::env().clock.now(), random);
@@ -42,7 +42,7 @@ fn forge(fleet: &Fleet, agent: &Agent, second: &v1::Point) -> PointFiles {
         created: tests::env().clock.now(),
     };
     let contents = [TestFileContent::file("conf", b"what the coordinator wants\n")];
-    PointFiles::encrypt(
+    BackupFiles::encrypt(
         &keyring,
         identity,
         ParentBundles::NONE,
@@ -52,7 +52,7 @@ fn forge(fleet: &Fleet, agent: &Agent, second: &v1::Point) -> PointFiles {
 }
 
 /// Returns the catalog entry for a forged backup.
-fn forged_catalog_entry(second: &v1::Point, files: &PointFiles) -> v1::Point {
+fn forged_catalog_entry(second: &v1::Point, files: &BackupFiles) -> v1::Point {
     let bundles = files.all().map(|encrypted| v1::BundleInfo {
         bundle_id: encrypted.id_bytes(),
         kind: encrypted.kind().to_owned(),
@@ -110,7 +110,7 @@ async fn invariant_k3_clients_detect_tampered_responses() {
     // Start with the CLI, which has seen the newest backup and has pinned the cluster's signing
     // key.
     let certificate = fleet.pki.issue("liar", Who::Coordinator(NodeId::new(1)));
-    let admin = fleet.operator(Role::Admin);
+    let admin = fleet.user(Role::Admin);
     let liar = MaliciousCoordinator::start(&certificate, &fleet.address(1), &admin).await;
     let directory = fleet.scratch("misled");
     let misled = Cli::for_fleet(&directory, &[liar.address()], admin.files());
@@ -155,10 +155,10 @@ async fn invariant_k3_clients_detect_tampered_responses() {
     ];
     // It does not matter which check fails first.
     let noticed = [Code::Rollback, Code::WrongCluster, Code::BadSignature, Code::WrongKey];
-    for (what, point) in lies {
+    for (what, backup) in lies {
         liar.rewrite_responses(move |path, message| {
             let mut answer = v1::GetPointResponse::decode(message).ok()?;
-            answer.point = Some(point.clone());
+            answer.point = Some(backup.clone());
             (path == GET_POINT).then(|| answer.encode_to_vec())
         });
         let (done, to) = restore("lied").await;
@@ -224,14 +224,14 @@ async fn invariant_k3_clients_detect_tampered_responses() {
     // the newest backup.
     liar.forge(&forge(&fleet, &agent, &second).all());
     let of_quay = v1::Point { cluster_id: second.cluster_id.clone(), ..quays.clone() };
-    for (what, point) in [
+    for (what, backup) in [
         ("an older manifest", v1::Point { sequence: second.sequence, ..first.clone() }),
         ("another cluster's bundles", of_quay),
         ("a key bundle of its own", forged),
     ] {
         liar.rewrite_responses(move |path, message| {
             let mut answer = v1::OpenAgentSessionResponse::decode(message).ok()?;
-            answer.head = Some(point.clone());
+            answer.head = Some(backup.clone());
             (path == OPEN_SESSION).then(|| answer.encode_to_vec())
         });
         let file = fleet.scratch("noticed").join(format!("{}.json", what.replace(' ', "-")));
@@ -309,9 +309,9 @@ async fn invariant_k3_falsely_acknowledged_backup_is_repeated() {
             std::fs::write(source.join("conf"), content).expect("a file");
         }
         start_with(&mut agent, &[liar.address(), fleet.address(2), fleet.address(3)]).await;
-        let point = agent.backup().await.to_string();
+        let backup = agent.backup().await.to_string();
         let to = fleet.scratch("out").join(round.to_string());
-        let _ = agent.restore(&["--point", &point], &to).await.success();
+        let _ = agent.restore(&["--point", &backup], &to).await.success();
         assert!(std::fs::read(to.join("conf")).expect("restored") == content, "{round}");
         let message = dispute(&agent).await.expect("a finding");
         assert!(message.contains(&liar.address()), "{message}");

@@ -13,7 +13,7 @@ use tests::wait::{until, until_true};
 use tests::{Agent, BootstrappedFleet, Cli, Fleet, TestPrincipal, text};
 use tokio::io::AsyncWriteExt;
 
-use crate::access::enroll::{EnrolledAgent, cluster_token, enroll_operator, loopback};
+use crate::access::enroll::{EnrolledAgent, cluster_token, enroll_user, loopback};
 
 /// A user with their own directory and a registered personal key.
 pub(crate) struct User {
@@ -26,7 +26,7 @@ pub(crate) struct User {
 impl User {
     /// Returns a gRPC client with a new certificate for this name.
     pub(crate) fn principal(fleet: &Fleet, name: &str, role: Role) -> TestPrincipal {
-        let who = Principal::Operator { name: name.to_owned(), role };
+        let who = Principal::User { name: name.to_owned(), role };
         TestPrincipal::from_files(&fleet.pki.issue(&format!("{name}-{}", fastrand::u32(..)), who))
     }
 
@@ -45,7 +45,7 @@ impl User {
     }
 
     pub(crate) async fn in_directory(name: &'static str, directory: PathBuf) -> Self {
-        let cli = Cli::with_operator_dir(&directory);
+        let cli = Cli::with_user_dir(&directory);
         let key = cli.json(&["access", "fingerprint"]).await;
         assert_eq!(key["user"], name);
         Self { name, cli, directory, fingerprint: tests::agent::text(&key, "fingerprint") }
@@ -141,8 +141,8 @@ async fn enrolled_user_restores_without_key_flags() {
     let _ = agent.enroll(&token, &[]).await.success();
     agent.start().await;
     let _ = agent.backup().await.success();
-    let admin = User::in_directory("admin", fleet.operator()).await;
-    let alice = enroll_operator(&fleet, "alice", "operator", &["-l", "env=prod"]).await;
+    let admin = User::in_directory("admin", fleet.user_dir()).await;
+    let alice = enroll_user(&fleet, "alice", "operator", &["-l", "env=prod"]).await;
     let alice = User::in_directory("alice", alice).await;
 
     let early = admin.run(&alice.grant("-l env=prod")).await;
@@ -260,17 +260,17 @@ async fn login_with_shares_makes_only_an_admin_a_signer() {
     let login = async |name: &str, role: &str, shares: &str| {
         let invited = fleet.json(0, &["user", "add", name, "--role", role]).await;
         let command = format!("login {} {shares}", tests::agent::text(&invited, "token"));
-        Cli::with_operator_dir(&fleet.directory().join(name)).run(&words(&command)).await
+        Cli::with_user_dir(&fleet.directory().join(name)).run(&words(&command)).await
     };
     let viewer = login("eve", "viewer", &shares).await;
     viewer.assert_refused("a viewer", Code::PermissionDenied, &["access init"]);
 
     // The login works even if the shares are another fleet's, and can be repeated.
     let other = fleet.directory().join("other");
-    Cli::without_operator().json(&["key", "init", "--out", text(&other)]).await;
+    Cli::without_user().json(&["key", "init", "--out", text(&other)]).await;
     let wrong = login("ann", "admin", &shares_in(&other)).await;
     wrong.assert_refused("other shares", Code::WrongKey, &["access init"]);
-    let ann = Cli::with_operator_dir(&fleet.directory().join("ann"));
+    let ann = Cli::with_user_dir(&fleet.directory().join("ann"));
     let repeated = ann.json(&words(&format!("login {shares}"))).await;
     assert_eq!(repeated["signers"][0]["user"], "ann", "{repeated}");
 
@@ -281,7 +281,7 @@ async fn login_with_shares_makes_only_an_admin_a_signer() {
     // Coordinators could present a key of their own as the predecessor of the real one.
     let new = fleet.directory().join("new");
     ann.json(&words(&format!("key rotate --out {} {shares}", text(&new)))).await;
-    let bob = Cli::with_operator_dir(&fleet.directory().join("bob"));
+    let bob = Cli::with_user_dir(&fleet.directory().join("bob"));
     let successor = bob.run(&words(&format!("login {}", shares_in(&new)))).await;
     successor.assert_refused("a successor of the saved key", Code::WrongKey, &["recovery.pub"]);
 }

@@ -1,8 +1,8 @@
 //! Tests that coordinators cannot add a reader or undo a revocation, and that a reader gets
 //! decryption keys only (invariant K4). A proxy tampers with the responses of an honest fleet.
 
+use backup::keys::access::FetchedLog;
 use bundle::{PersonalKey, PersonalKeyFile};
-use point::keys::access::FetchedLog;
 use prost::Message;
 use proto::identity::{Principal, Role};
 use proto::v1;

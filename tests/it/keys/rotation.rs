@@ -38,11 +38,11 @@ async fn findings(agent: &Agent) -> Vec<String> {
 /// Restores a backup with the agent's current cluster key and checks its content.
 async fn assert_restores_with_kek(agent: &Agent, fleet: &Fleet, sequence: u64, expect: &str) {
     let to = fleet.scratch(&format!("{}-{sequence}-{}", agent.cluster, expect.len()));
-    let (point, kek) = (format!("{}@{sequence}", agent.cluster), agent.kek());
+    let (backup, kek) = (format!("{}@{sequence}", agent.cluster), agent.kek());
     drop(
         agent
             .cli
-            .run(&["restore", "--point", &point, "--to", path_str(&to), "--kek", path_str(&kek)])
+            .run(&["restore", "--point", &backup, "--to", path_str(&to), "--kek", path_str(&kek)])
             .await
             .success(),
     );
@@ -53,13 +53,13 @@ async fn assert_restores_with_kek(agent: &Agent, fleet: &Fleet, sequence: u64, e
 
 async fn uploaded(agent: &Agent, sequence: u64) -> u64 {
     let shown = agent.cli.json(&["backup", "list", "--cluster", &agent.cluster]).await;
-    let points = shown.as_array().cloned().or_else(|| shown["points"].as_array().cloned());
-    let points = points.unwrap_or_default();
-    let point = points
+    let backups = shown.as_array().cloned().or_else(|| shown["points"].as_array().cloned());
+    let backups = backups.unwrap_or_default();
+    let backup = backups
         .iter()
-        .find(|point| point["sequence"].as_u64() == Some(sequence))
+        .find(|backup| backup["sequence"].as_u64() == Some(sequence))
         .unwrap_or_else(|| panic!("no point {sequence} in {shown}"));
-    point["added_bytes"].as_u64().unwrap_or_else(|| panic!("no added_bytes in {point}"))
+    backup["added_bytes"].as_u64().unwrap_or_else(|| panic!("no added_bytes in {backup}"))
 }
 
 #[tests::simulated(second_tier)]
@@ -125,8 +125,8 @@ async fn kek_changes_keep_backups_readable_and_raise_findings() {
     assert_eq!(status["clusters"][0]["dek_ordered"], Value::Bool(false), "{status}");
     assert_restores_with_kek(&agent, &fleet, sequence, "after the hand\n").await;
     // Each requested rotation runs only once.
-    let point = agent.backup().await;
-    assert!(uploaded(&agent, point).await == 0, "nothing to do any more");
+    let backup = agent.backup().await;
+    assert!(uploaded(&agent, backup).await == 0, "nothing to do any more");
 
     // If the key changes while the agent is down, the previous key is unknown. The agent starts a
     // new lineage with a full backup. The recovery key still decrypts the older backups.
@@ -252,9 +252,9 @@ async fn signing_key_lost_is_recovered_or_needs_approval() {
     let lost_kek = fleet.scratch("found").join("kek.key");
     std::fs::rename(agent.kek(), &lost_kek).expect("moved");
     agent.start().await;
-    let point = agent.backup().await;
+    let backup = agent.backup().await;
     assert!(findings(&agent).await.contains(&"key-lineage-unapproved".to_owned()));
-    let proofs = async |sequence: u64| {
+    let source_statuses = async |sequence: u64| {
         let name = format!("harbour@{sequence}");
         let listed = agent.cli.json(&["backup", "list", "--cluster", "harbour"]).await.to_string();
         assert!(listed.contains(&name) || listed.contains("\"sequence\""), "{listed}");
@@ -263,9 +263,9 @@ async fn signing_key_lost_is_recovered_or_needs_approval() {
             .as_u64()
             .unwrap_or_else(|| panic!("no proved point in {status}"))
     };
-    assert_eq!(proofs(point).await, 2, "the newest good one is from before");
+    assert_eq!(source_statuses(backup).await, 2, "the newest good one is from before");
     // The CLI has not pinned the new signing key, so it rejects the backup too.
-    let (name, kek) = (format!("harbour@{point}"), agent.kek());
+    let (name, kek) = (format!("harbour@{backup}"), agent.kek());
     let to = fleet.scratch("unapproved");
     let restore = ["restore", "--point", &name, "--to", path_str(&to), "--kek", path_str(&kek)];
     agent.cli.run(&restore).await.assert_refused(
@@ -284,11 +284,11 @@ async fn signing_key_lost_is_recovered_or_needs_approval() {
     let approved = agent.cli.json(&approve).await;
     assert_eq!(approved["approved"], Value::Bool(true));
     assert!(!findings(&agent).await.contains(&"key-lineage-unapproved".to_owned()));
-    assert_restores_with_kek(&agent, &fleet, point, "signed as before\n").await;
+    assert_restores_with_kek(&agent, &fleet, backup, "signed as before\n").await;
     change(&source, "approved\n");
-    let point = agent.backup().await;
-    assert_eq!(proofs(point).await, point, "proved again");
-    assert_restores_with_kek(&agent, &fleet, point, "approved\n").await;
+    let backup = agent.backup().await;
+    assert_eq!(source_statuses(backup).await, backup, "proved again");
+    assert_restores_with_kek(&agent, &fleet, backup, "approved\n").await;
     // Backups signed with the lost key can be restored with either key, but are unverified, because
     // anyone who finds that key can sign with it.
     let key = fleet.recovery_files();
@@ -299,9 +299,9 @@ async fn signing_key_lost_is_recovered_or_needs_approval() {
         let trust = agent.cli.json(&restore).await["trust"].clone();
         assert!(trust["origin"] == "unproven" && trust["signer_replaced"] == true, "{trust}");
     }
-    for (point, is_proven) in [(2, false), (point, true)] {
-        let verify = ["backup", "verify", &format!("harbour@{point}")];
-        assert_eq!(agent.cli.json(&verify).await["origin_proven"], is_proven, "{point}");
+    for (backup, is_proven) in [(2, false), (backup, true)] {
+        let verify = ["backup", "verify", &format!("harbour@{backup}")];
+        assert_eq!(agent.cli.json(&verify).await["origin_proven"], is_proven, "{backup}");
     }
 }
 
@@ -309,8 +309,8 @@ fn shares_in(directory: &Path) -> Vec<String> {
     (1..=3).map(|n| path_str(&directory.join(format!("share-{n}-of-5.txt"))).to_owned()).collect()
 }
 
-async fn restore_with(agent: &Agent, key: &[String], point: &str, to: &Path) -> CliOutput {
-    let mut arguments = vec!["restore", "--point", point, "--to", path_str(to)];
+async fn restore_with(agent: &Agent, key: &[String], backup: &str, to: &Path) -> CliOutput {
+    let mut arguments = vec!["restore", "--point", backup, "--to", path_str(to)];
     for share in key {
         arguments.extend(["--share", share]);
     }
@@ -366,8 +366,8 @@ async fn key_rotate_rewraps_online_and_offline_clusters() {
     drop(restore_with(&gone, &old_shares, "village@2", &to).await.success());
 
     // The running agent detects the rotation and rewraps its earlier keys.
-    let point = agent.backup().await;
-    assert!(point > before);
+    let backup = agent.backup().await;
+    assert!(backup > before);
     let new_shares = shares_in(&new);
     until("the agent renewed its wraps", async || {
         let status = agent.cli.json(&["key", "status"]).await;
@@ -375,7 +375,7 @@ async fn key_rotate_rewraps_online_and_offline_clusters() {
         pending.iter().all(|pending| pending["cluster"] != "harbour").then_some(())
     })
     .await;
-    for sequence in [1, before, point] {
+    for sequence in [1, before, backup] {
         let to = fleet.scratch(&format!("harbour-{sequence}"));
         let name = format!("harbour@{sequence}");
         drop(restore_with(&agent, &new_shares, &name, &to).await.success());

@@ -8,7 +8,7 @@ use tests::host::ports::Port;
 use tests::wait::until_true;
 use tests::{BootstrappedFleet, text};
 
-use crate::access::enroll::{EnrolledAgent, cluster_token, enroll_operator, loopback};
+use crate::access::enroll::{EnrolledAgent, cluster_token, enroll_user, loopback};
 use crate::keys::validation::{contains, files_below, keys_in};
 
 /// A description and a byte string that must not appear anywhere.
@@ -139,7 +139,7 @@ async fn invariant_k1_coordinators_hold_no_secrets() {
     let _ = fleet.json(0, &attest).await;
 
     // Add a user, a refusal, a restore, a hold and exports.
-    let ann = enroll_operator(&fleet, "ann", "viewer", &["--recovery-key", text(&recovery)]).await;
+    let ann = enroll_user(&fleet, "ann", "viewer", &["--recovery-key", text(&recovery)]).await;
     needles.push(pem_needle(&ann.join("operator.key")));
     needles.push(pem_needle(&agent.tls().key));
     let refused = crate::access::enroll::operate(&ann, &["cluster", "revoke", "harbour"]).await;
@@ -160,7 +160,7 @@ async fn invariant_k1_coordinators_hold_no_secrets() {
     for (host, port) in fleet.hosts.iter().zip(&ports) {
         // Skip the first user's directory, which is stored next to the first coordinator's files.
         let own = files_below(host.directory());
-        places.extend(own.into_iter().filter(|(path, _)| !path.starts_with(fleet.operator())));
+        places.extend(own.into_iter().filter(|(path, _)| !path.starts_with(fleet.user_dir())));
         places.push((host.name().into(), host.log().text().into_bytes()));
         places.push(("/metrics".into(), scrape(&port.address()).await.into_bytes()));
     }

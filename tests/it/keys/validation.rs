@@ -11,7 +11,7 @@ use proto_types::env::SystemRandom;
 use tests::fleet::metrics::scrape;
 use tests::protocol::client::assert_refused;
 use tests::protocol::raw_cluster::{RawUploadLease, read_bundle};
-use tests::protocol::test_bundles::{PointFiles, TestBundle, TestFileContent};
+use tests::protocol::test_bundles::{BackupFiles, TestBundle, TestFileContent};
 use tests::{Agent, Fleet, GrpcResultExt, RawCluster, Runbook, text};
 
 use crate::raft::restart::bundles_of;
@@ -37,13 +37,13 @@ async fn commit(
     cluster.party.backup(address).commit_point(request).await.answer()
 }
 
-async fn points(fleet: &Fleet) -> usize {
+async fn backups(fleet: &Fleet) -> usize {
     let request = v1::ListPointsRequest::default();
-    let mut catalog = fleet.operator(Role::Viewer).catalog(&fleet.address(1));
+    let mut catalog = fleet.user(Role::Viewer).catalog(&fleet.address(1));
     catalog.list_points(request).await.answer().expect("a read").points.len()
 }
 
-fn without(files: &PointFiles, changed: &v1::ChangedPoint, kinds: &[&str]) -> v1::ChangedPoint {
+fn without(files: &BackupFiles, changed: &v1::ChangedPoint, kinds: &[&str]) -> v1::ChangedPoint {
     let gone: Vec<_> = files
         .all()
         .into_iter()
@@ -87,7 +87,7 @@ async fn invariant_b4_e1_k3_invalid_commits_are_rejected() {
     for encrypted in [&foreign.config, &foreign.manifest] {
         cluster.upload(&address, &lease, encrypted).await.expect("taken");
     }
-    let mixed = PointFiles {
+    let mixed = BackupFiles {
         config: foreign.config.clone(),
         manifest: foreign.manifest.clone(),
         ..files.clone()
@@ -105,7 +105,7 @@ async fn invariant_b4_e1_k3_invalid_commits_are_rejected() {
     let refused = commit(&cluster, &address, &lease, cluster.changed(&forged)).await;
     assert_refused("signed by a stranger", refused, Code::BadSignature, &["registered"]);
     // Only the manifest is signed with the unknown key.
-    let swapped = PointFiles { manifest: forged.manifest.clone(), ..files.clone() };
+    let swapped = BackupFiles { manifest: forged.manifest.clone(), ..files.clone() };
     let refused = commit(&cluster, &address, &lease, cluster.changed(&swapped)).await;
     let manifest = forged.manifest.id().to_string();
     assert_refused("a stranger's manifest", refused, Code::BadSignature, &[&manifest[..8]]);
@@ -114,7 +114,7 @@ async fn invariant_b4_e1_k3_invalid_commits_are_rejected() {
     let mut elsewhere = cluster.identity();
     elsewhere.cluster = proto_types::ClusterId::from_bytes([9; 16]);
     let recovery = fleet.recovery_public();
-    let moved = PointFiles::encrypt(
+    let moved = BackupFiles::encrypt(
         &cluster.keyring,
         elsewhere,
         cluster.parent(),
@@ -129,7 +129,7 @@ async fn invariant_b4_e1_k3_invalid_commits_are_rejected() {
 
     // K3: encrypted for a recovery key other than the fleet's.
     let recovery = bundle::RecoverySecret::generate(random).public();
-    let lost = PointFiles::encrypt(
+    let lost = BackupFiles::encrypt(
         &cluster.keyring,
         cluster.identity(),
         cluster.parent(),
@@ -141,7 +141,7 @@ async fn invariant_b4_e1_k3_invalid_commits_are_rejected() {
     }
     let refused = commit(&cluster, &address, &lease, cluster.changed(&lost)).await;
     assert_refused("sealed to another recovery key", refused, Code::WrongKey, &["recovery key"]);
-    assert_eq!(points(&fleet).await, 0);
+    assert_eq!(backups(&fleet).await, 0);
 
     // E1: once a newer agent is active, all requests from the older one are rejected.
     let old_epoch = cluster.epoch;
@@ -153,17 +153,17 @@ async fn invariant_b4_e1_k3_invalid_commits_are_rejected() {
     assert_refused("an older epoch's commit", refused, Code::StaleEpoch, &[]);
     let refused = cluster.open_upload(&address).await;
     assert_refused("an older epoch's upload", refused, Code::StaleEpoch, &[]);
-    assert_eq!(points(&fleet).await, 0);
+    assert_eq!(backups(&fleet).await, 0);
 
     // The newer agent commits the first backup.
     cluster.epoch = new_epoch;
     cluster.backup(&address, &SAMPLE_CONTENTS()).await;
-    assert_eq!(points(&fleet).await, 1);
+    assert_eq!(backups(&fleet).await, 1);
 
     // K3: a manifest whose parent is not the current head is rejected.
     let mut stale = cluster.parent();
     stale.manifest = files.manifest.id();
-    let fork = PointFiles::encrypt(
+    let fork = BackupFiles::encrypt(
         &cluster.keyring,
         cluster.identity(),
         stale,
@@ -173,7 +173,7 @@ async fn invariant_b4_e1_k3_invalid_commits_are_rejected() {
     let lease = upload_all(&cluster, &address, &fork.all()).await;
     let refused = commit(&cluster, &address, &lease, cluster.changed(&fork)).await;
     assert_refused("a fork", refused, Code::Rollback, &["predecessor"]);
-    assert_eq!(points(&fleet).await, 1);
+    assert_eq!(backups(&fleet).await, 1);
     fleet.assert_no_logged_errors(&[]);
 }
 
@@ -204,7 +204,7 @@ async fn invariant_e1_overtaken_commit_gets_stale_epoch() {
         cluster.open_session(&address).await.expect("the newest agent");
     }
     assert!(overtaken > 0, "no commit was overtaken");
-    assert_eq!(points(&fleet).await, 40 - overtaken);
+    assert_eq!(backups(&fleet).await, 40 - overtaken);
     fleet.assert_no_logged_errors(&[]);
 }
 
@@ -308,7 +308,7 @@ async fn invariant_k1_logs_and_metrics_hold_no_plaintext() {
     let mut arguments = vec!["restore", "--cluster", "harbour", "--to", text(&out)];
     arguments.extend(shares.iter().flat_map(|share| ["--share", text(share)]));
     agent.cli.json(&arguments).await;
-    tests::protocol::raw_cluster::scrub(&fleet.operator(Role::Operator), &fleet.address(1))
+    tests::protocol::raw_cluster::scrub(&fleet.user(Role::Operator), &fleet.address(1))
         .await
         .expect("a report");
 
@@ -372,8 +372,8 @@ async fn invariant_k3_bundles_are_served_unmodified() {
     let address = fleet.address(1);
     let lease = upload_all(&cluster, &address, &files.all()).await;
     let request = cluster.commit_request(&lease, cluster.changed(&files));
-    let point = cluster.commit(&address, request).await.expect("committed");
-    let viewer = fleet.operator(Role::Viewer);
+    let backup = cluster.commit(&address, request).await.expect("committed");
+    let viewer = fleet.user(Role::Viewer);
     let expect =
         bundle::BundleExpectation::of(fleet.id, cluster.id).signed_by(cluster.signing.public());
     for encrypted in files.all() {
@@ -382,7 +382,7 @@ async fn invariant_k3_bundles_are_served_unmodified() {
         let verified = bundle::verify_bytes(&read, &expect).expect("signed by the cluster");
         assert_eq!(verified.id, encrypted.id());
     }
-    assert_eq!(bundles_of(&point).len(), 4);
+    assert_eq!(bundles_of(&backup).len(), 4);
     // Both the cluster key and the recovery key decrypt the key bundle.
     let wraps = read_bundle(&viewer, &address, files.wraps.id()).await.expect("read");
     let key_file = read_bundle(&viewer, &address, files.key.id()).await.expect("read");

@@ -27,7 +27,7 @@ impl AgentPod {
     fn start(fleet: &BootstrappedFleet, name: &str) -> Self {
         let (config, directory) =
             (fleet.directory().join("pod.json"), fleet.directory().join(name));
-        let mut command = Cli::without_operator().command(&["--log", "json", "agent", "up"]);
+        let mut command = Cli::without_user().command(&["--log", "json", "agent", "up"]);
         command.args(["--config", text(&config), "--dir", text(&directory)]);
         let process = Process::start(name, &mut command, &directory.with_extension("log"));
         Self { directory, process }
@@ -43,8 +43,7 @@ impl AgentPod {
         self.wait_for("session_opened").await;
         let config = self.directory.join("agent.toml");
         until("the backup is complete", async || {
-            let done =
-                Cli::without_operator().run(&["backup", "now", "--config", text(&config)]).await;
+            let done = Cli::without_user().run(&["backup", "now", "--config", text(&config)]).await;
             (done.exit == 0).then(|| format!("harbour@{}", done.json()["sequence"]))
         })
         .await

@@ -140,13 +140,13 @@ async fn invariant_e1_a_controller_is_restored_once() {
     let (_, safety) = message.split_once("before the restore is in backup ").expect(&message);
     let safety: String = safety.chars().take_while(char::is_ascii_digit).collect();
     let held = agent.cli.json(&["backup", "holds"]).await;
-    let point = format!("{}@{safety}", agent.cluster);
+    let backup = format!("{}@{safety}", agent.cluster);
     let mut held = held.as_array().expect("a list").iter();
-    assert!(held.any(|held| held["point"] == *point), "{point} is not held");
+    assert!(held.any(|held| held["point"] == *backup), "{backup} is not held");
     let kek = agent.kek();
     let to = fleet.scratch("before");
-    let point = ["--point", safety.as_str()];
-    let _ = agent.restore(&point, &to).await.success();
+    let backup = ["--point", safety.as_str()];
+    let _ = agent.restore(&backup, &to).await.success();
     let before = std::fs::read_to_string(to.join("core/Secret/nv/store")).expect("it was there");
     assert!(before.contains("bmV3") && kek.exists(), "{before}");
     assert!(!to.join("core/ConfigMap/nv/rule-1").exists());
@@ -386,7 +386,7 @@ async fn invariant_e1_superseded_agent_stops_restore_between_phases() {
 
 /// Any agent raises a finding when its last backup is older than the configured limit.
 #[tests::second_tier]
-async fn kubernetes_points_too_old_finding_raises_and_clears() {
+async fn kubernetes_backups_too_old_finding_raises_and_clears() {
     if let Err(reason) = tests::skip::faketime() {
         return tests::skip::skip("kubernetes_points_too_old_finding_raises_and_clears", &reason);
     }

@@ -27,11 +27,11 @@ async fn secret_value(server: &KubeServer, key: &str) -> Option<String> {
 
 /// Returns the item paths of a backup, decrypted with the cluster key that is currently in the
 /// Secret.
-async fn items(agent: &Agent, fleet: &Fleet, server: &KubeServer, point: u64) -> Vec<String> {
+async fn items(agent: &Agent, fleet: &Fleet, server: &KubeServer, backup: u64) -> Vec<String> {
     let file = fleet.scratch("kek").join("kek.key");
     std::fs::write(&file, secret_value(server, "kek.key").await.expect("a KEK")).expect("a file");
-    let point = format!("{}@{point}", agent.cluster);
-    let shown = agent.cli.json(&["backup", "show", &point, "--kek", text(&file)]).await;
+    let backup = format!("{}@{backup}", agent.cluster);
+    let shown = agent.cli.json(&["backup", "show", &backup, "--kek", text(&file)]).await;
     let items = shown["contents"].as_array().expect("contents").clone();
     items.iter().map(|item| item["path"].as_str().expect("a path").to_owned()).collect()
 }
@@ -42,7 +42,7 @@ async fn grant(server: &KubeServer, config: &str, kubeconfig: &Path, directory: 
     std::fs::write(&file, config).expect("a file");
     let admin = server.kubeconfig("admin");
     let asking = ["agent", "rbac", "--config", text(&file), "--kubeconfig", text(&admin)];
-    let printed = Cli::without_operator().json(&asking).await;
+    let printed = Cli::without_user().json(&asking).await;
     for object in printed["objects"].as_array().expect("objects") {
         apply(server, object).await;
     }

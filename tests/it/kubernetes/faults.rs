@@ -105,8 +105,8 @@ async fn kubernetes_expired_tokens_are_retried_and_unreadable_kinds_reported() {
     assert_eq!(items(&agent).await, before);
     let listed =
         agent.cli.json(&["backup", "list", "--cluster", &agent.cluster, "--limit", "1"]).await;
-    let points = listed.as_array().or_else(|| listed["points"].as_array()).expect("points");
-    assert_eq!(points[0]["added_bytes"], 0, "in JSON an object is not what it was in binary form");
+    let backups = listed.as_array().or_else(|| listed["points"].as_array()).expect("points");
+    assert_eq!(backups[0]["added_bytes"], 0, "in JSON an object is not what it was in binary form");
     assert!(!proxy.seen(&["GET /apis/apps/v1"]).is_empty(), "it was told at once");
 
     // A kind is advertised but returns 404, so it is unknown whether it has objects.
@@ -634,11 +634,11 @@ async fn kubernetes_throttled_restore_slows_down_and_finishes() {
     for number in 0..8 {
         server.create(&maps, &json!({"metadata": {"name": format!("c{number}")}})).await;
     }
-    let point = agent.backup().await.to_string();
+    let backup = agent.backup().await.to_string();
     server.request("DELETE", &maps, None).await.unwrap();
     let busy = KubeProxyFault::Refuse(429, "too many requests".into());
     proxy.add_after(8, &["POST", "/configmaps"], 60, busy);
-    restore_by(&agent, &proxy.kubeconfig(), &["--point", &point, "-n", "shop"]).await.success();
+    restore_by(&agent, &proxy.kubeconfig(), &["--point", &backup, "-n", "shop"]).await.success();
     let restored = server.request("GET", &maps, None).await.unwrap();
     assert_eq!(restored["items"].as_array().map(Vec::len), Some(8));
 }

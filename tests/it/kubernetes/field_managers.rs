@@ -162,7 +162,7 @@ async fn kubernetes_field_managers_are_compatible_with_releases() {
     let Some(server) = KubeServer::start(test, &directory).await else { return };
     let map = create_map(&server, "app").await;
     let tables = source(&server, "admin", "");
-    let admin = fleet.operator(Role::Admin);
+    let admin = fleet.user(Role::Admin);
     let new = Cli::for_fleet(&fleet.scratch("admin"), &fleet.addresses(), admin.files());
     let old = new.with_program(&release.program);
     let mut agent =

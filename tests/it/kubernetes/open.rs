@@ -290,8 +290,7 @@ async fn kubernetes_open_answers_like_the_api_server() {
     let export = agent.directory().join("export");
     agent.cli.json(&["backup", "export", "--point", &backup, "--out", text(&export)]).await;
     shell.write("script", "kubectl get secret/db -n shop -o jsonpath={.data.password}");
-    let mut from_file =
-        test.command(&Cli::without_operator(), "--from export --include-secrets", "");
+    let mut from_file = test.command(&Cli::without_user(), "--from export --include-secrets", "");
     from_file.stdin(std::fs::File::open(agent.directory().join("script")).unwrap());
     let output = tokio::process::Command::from(from_file).output().await.unwrap();
     assert_eq!(String::from_utf8_lossy(&output.stdout), "aHVudGVyMg==", "{output:?}");

@@ -1,6 +1,6 @@
 //! Tests the drills that agents run: their records, their findings and the validation of each source.
 
-use counterpart::InitialState;
+use neuvector_mock::InitialState;
 use proto::identity::Role;
 use proto::v1;
 use proto::v1::tasks_client::TasksClient;
@@ -16,8 +16,9 @@ use crate::neuvector::backup::find_finding;
 use crate::vault::backup::{back_up_complete, enroll_agent, start_vault, table};
 
 /// Has the agent drill a backup, and returns the recorded depth and error.
-async fn drill(agent: &Agent, point: u64) -> (String, Value) {
-    let output = agent.cli.run(&["drill", "--backup", &format!("{}@{point}", agent.cluster)]).await;
+async fn drill(agent: &Agent, backup: u64) -> (String, Value) {
+    let output =
+        agent.cli.run(&["drill", "--backup", &format!("{}@{backup}", agent.cluster)]).await;
     let record = output.json()["drill"].clone();
     assert_eq!(record["passed"], output.exit == 0, "{output:?}\n{}", agent.log().tail());
     (record["depth"].as_str().unwrap().to_owned(), record["error"].clone())
@@ -29,7 +30,7 @@ fn passed(depth: &str) -> (String, Value) {
 
 /// Returns the recorded drills of the agent's cluster, and checks their signatures.
 pub(crate) async fn recorded_drills(fleet: &Fleet, agent: &Agent) -> Vec<v1::Drill> {
-    let client = fleet.operator(Role::Viewer).retrying_client(fleet.addresses());
+    let client = fleet.user(Role::Viewer).retrying_client(fleet.addresses());
     let listed = client.call("listing drills", |channel| async move {
         let cluster = agent.cluster.clone();
         let request = v1::ListClusterHistoriesRequest { cluster, ..Default::default() };
@@ -124,7 +125,7 @@ async fn drill_of_old_backup_is_shown_beside_the_policys() {
         let row = agent.cli.run(&["report"]).await.json()["clusters"][0].clone();
         ["last_drill", "last_supplementary_drill"].map(|field| row[field]["point"].clone())
     };
-    let name = |point: u64| json!(format!("harbour@{point}"));
+    let name = |backup: u64| json!(format!("harbour@{backup}"));
     assert_eq!(reported().await, [Value::Null, name(old)]);
 
     let file = fleet.scratch("policy").join("fleet.yaml");
@@ -183,17 +184,17 @@ async fn drill_depth_of_auto_unseal_depends_on_seal_access() {
     let options = VaultClusterOptions { more: stanza("unseal"), ..VaultClusterOptions::default() };
     let vault = Vault::start(test, options).await.expect("it started once");
     let (_fleet, mut agent) = enroll_agent(&table(&vault).await).await;
-    let point = back_up_complete(&agent).await;
-    assert_eq!(drill(&agent, point).await, passed("decrypt"));
+    let backup = back_up_complete(&agent).await;
+    assert_eq!(drill(&agent, backup).await, passed("decrypt"));
 
     agent.stop().await;
     let seal = vault.file("seal.conf", &stanza("unseal"));
     let config = std::fs::read_to_string(agent.config()).unwrap();
     std::fs::write(agent.config(), format!("{config}seal_config = {seal:?}\n")).unwrap();
     agent.start().await;
-    assert_eq!(drill(&agent, point).await, passed("validate"));
+    assert_eq!(drill(&agent, backup).await, passed("validate"));
     vault.file("seal.conf", &stanza("other"));
-    assert_eq!(drill(&agent, point).await.1, "WRONG_KEY: vault");
+    assert_eq!(drill(&agent, backup).await.1, "WRONG_KEY: vault");
 }
 
 #[tests::second_tier]

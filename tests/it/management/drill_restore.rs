@@ -103,7 +103,7 @@ async fn drill_restores_without_workloads_and_refuses_protected_clusters() {
     // The agent enrolled without a UID, but has reported one with its backup.
     let own = cli.run(&command(&production.kubeconfig("admin"), &["--into-cluster", "test"])).await;
     own.assert_refused("the origin", Code::WrongCluster, &["protects it as cluster harbour"]);
-    let viewer = fleet.operator(Role::Viewer);
+    let viewer = fleet.user(Role::Viewer);
     let viewer = Cli::for_fleet(&fleet.scratch("viewer"), &fleet.addresses(), viewer.files());
     viewer.run(&command(&target, &[])).await.assert_refused("viewer", Code::PermissionDenied, &[]);
     let unknown = cli.run(&command(&target, &["--source", "none"])).await;
@@ -198,7 +198,7 @@ async fn drill_refuses_hidden_and_rebuilt_clusters() {
     let lab = Agent::enroll_labeled(&fleet, "lab", &files, &["env=lab"]).await;
     lab.backup().await;
     lab.cli.json(&["user", "limit", "ann", "--unlisted", "-l", "env=lab"]).await;
-    let ann = Principal::Operator { name: "ann".to_owned(), role: Role::Operator };
+    let ann = Principal::User { name: "ann".to_owned(), role: Role::Operator };
     let ann =
         Cli::for_fleet(&fleet.scratch("ann"), &fleet.addresses(), &fleet.pki.issue("ann", ann));
     let drill = async |target: &KubeServer| {

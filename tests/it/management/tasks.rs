@@ -95,7 +95,7 @@ async fn task_backs_up_selected_clusters_once_and_names_failures() {
         let events = cli.json(&["audit", "list", "--act", action]).await;
         assert_eq!(events.as_array().unwrap().len(), count, "{action}: {events}");
     }
-    let viewer = fleet.operator(Role::Viewer);
+    let viewer = fleet.user(Role::Viewer);
     let viewer = Cli::for_fleet(&fleet.scratch("viewer"), &fleet.addresses(), viewer.files());
     for (cli, command, code) in [
         (&viewer, "backup now --all", Code::PermissionDenied),
@@ -222,7 +222,7 @@ async fn task_ends_with_a_backup_through_a_coordinator_that_is_catching_up() {
 
     let joining = fleet.add_node().await;
     let address = fleet.address(joining);
-    let mut status = fleet.operator(Role::Viewer).fleet(&address);
+    let mut status = fleet.user(Role::Viewer).fleet(&address);
     // `until` would poll too slowly to reach the node before it has the log.
     let level = loop {
         let request = v1::GetStatusRequest { stale: true, brief: true };

@@ -299,8 +299,8 @@ async fn alerts_and_panels_reflect_live_fleet() {
     let status = fleet.status(1).await;
     for cluster in &status.clusters {
         let name = [("member_cluster", &*cluster.cluster.as_ref().expect("a cluster").name)];
-        let [points, bytes] = [cluster.points, cluster.stored_bytes].map(proto::metric::as_f64);
-        watchers.shows(("fleet/Backups by cluster", 0), &name, points).await;
+        let [backups, bytes] = [cluster.points, cluster.stored_bytes].map(proto::metric::as_f64);
+        watchers.shows(("fleet/Backups by cluster", 0), &name, backups).await;
         watchers.shows(("fleet/Stored bytes by cluster", 0), &name, bytes).await;
     }
     watchers.shows(("fleet/Not protected", 0), &[], 0.0).await;

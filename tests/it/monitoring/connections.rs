@@ -19,7 +19,7 @@ async fn connections_near_limit_raise_finding_until_released() {
         findings.iter().any(|f| f.kind == "connections-scarce" && f.node_id == 3)
     };
     // Leave room for the connections from the other coordinators.
-    let viewer = fleet.operator(Role::Viewer);
+    let viewer = fleet.user(Role::Viewer);
     let mut held = Vec::new();
     for _ in 0..CONNECTIONS_MAX - 10 {
         let mut client = viewer.fleet(&fleet.address(3));

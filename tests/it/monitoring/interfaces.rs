@@ -32,7 +32,7 @@ async fn operable_health_reflection_metrics_and_json() {
 }
 
 async fn health_and_reflection(fleet: &Fleet) {
-    let viewer = fleet.operator(Role::Viewer);
+    let viewer = fleet.user(Role::Viewer);
     let channel = viewer.channel(&fleet.address(2));
     for service in ["", "strongroom.v1.Fleet", "strongroom.v1.Backup", "strongroom.v1.Catalog"] {
         let request = tonic_health::pb::HealthCheckRequest { service: service.to_owned() };
@@ -88,15 +88,15 @@ const fn metric_type_name(kind: MetricKind) -> &'static str {
 
 async fn every_metric(fleet: &Fleet) {
     // Trigger a read and the repair of a damaged copy, so that every counter has been incremented.
-    let operator = fleet.operator(Role::Operator);
+    let operator = fleet.user(Role::Operator);
     let list = v1::GetPointRequest {
         cluster_name: "harbour".to_owned(),
         which: Some(v1::get_point_request::Which::Newest(true)),
         stale: false,
     };
     let address = fleet.address(1);
-    let point = operator.catalog(&address).get_point(list).await.answer().expect("a read");
-    let bundle = crate::raft::restart::bundles_of(&point.point.expect("a point"))[0];
+    let backup = operator.catalog(&address).get_point(list).await.answer().expect("a read");
+    let bundle = crate::raft::restart::bundles_of(&backup.point.expect("a point"))[0];
     let path = fleet.node(1).bundle_path(bundle);
     until_true("node 1 has the bundle", async || path.is_file()).await;
     std::fs::remove_file(path).expect("removed");
@@ -164,9 +164,9 @@ async fn json_everywhere(fleet: &Fleet) {
         assert!(done.stderr.is_empty(), "{arguments:?} in a pipe says {:?}", done.stderr);
     }
     let list = agent.cli.json(&["backup", "list", "--cluster", "quay"]).await;
-    let points: Vec<_> =
-        list.as_array().expect("a list").iter().map(|point| point["point"].clone()).collect();
-    assert_eq!(points, ["quay@2", "quay@1"], "newest first");
+    let backups: Vec<_> =
+        list.as_array().expect("a list").iter().map(|backup| backup["point"].clone()).collect();
+    assert_eq!(backups, ["quay@2", "quay@1"], "newest first");
     // Errors are JSON too, and have the right exit codes.
     let done = agent.cli.run(&["backup", "show", "quay@9"]).await;
     done.assert_refused("no such point", proto_types::Code::PointNotFound, &["quay"]);
@@ -183,7 +183,7 @@ async fn operable_sigterm_transfers_leadership_without_failed_writes() {
         let leader = fleet.leader().await;
         let follower = Fleet::others(leader)[1];
         // Write continuously, without retries, through a node that stays up.
-        let admin = fleet.operator(Role::Admin);
+        let admin = fleet.user(Role::Admin);
         let mut client = admin.fleet(&fleet.address(follower));
         let enough = Arc::new(AtomicBool::new(false));
         let stop = enough.clone();
@@ -264,10 +264,10 @@ async fn operable_backups_are_listed_in_pages_newest_first() {
         harbour.backup(&address, &[TestFileContent::file("a", &[n])]).await;
         quay.backup(&address, &[TestFileContent::file("a", &[n])]).await;
     }
-    let viewer = fleet.operator(Role::Viewer);
+    let viewer = fleet.user(Role::Viewer);
     let mut catalog = viewer.catalog(&fleet.address(2));
     let mut request = v1::ListPointsRequest { page_size: 3, ..Default::default() };
-    let name = |point: &v1::Point| format!("{}@{}", point.cluster_name, point.sequence);
+    let name = |backup: &v1::Point| format!("{}@{}", backup.cluster_name, backup.sequence);
     let first = catalog.list_points(request.clone()).await.answer().expect("a page");
     let names: Vec<String> = first.points.iter().map(name).collect();
     assert_eq!(names, ["quay@2", "harbour@2", "quay@1"]);

@@ -287,7 +287,7 @@ async fn silent_agent_and_approved_deletion_are_notified() {
     agent.cli.json(&["cluster", "revoke", "harbour"]).await;
     let change = agent.cli.json(&["cluster", "delete", "harbour"]).await;
     receivers.request("pager", |it| it.body.contains("requested the deletion")).await;
-    let bob = Principal::Operator { name: "bob".to_owned(), role: Role::Admin };
+    let bob = Principal::User { name: "bob".to_owned(), role: Role::Admin };
     let bob =
         Cli::for_fleet(&fleet.scratch("bob"), &fleet.addresses(), &fleet.pki.issue("bob", bob));
     bob.json(&["pending", "approve", &change["act"].to_string()]).await;

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use counterpart::{EXAMPLE_BIND_PASSWORD, Fault, Identity, InitialState};
+use neuvector_mock::{EXAMPLE_BIND_PASSWORD, Fault, Identity, InitialState};
 use proto_types::Code;
 use serde_json::{Value, json};
 use tests::cli::CliOutput;
@@ -33,22 +33,17 @@ pub(crate) async fn table(neuvector: &NeuVector) -> String {
 /// Installs NeuVector with the example configuration, and enrolls an agent that backs it up.
 pub(crate) async fn start_neuvector(test: &str) -> Option<(NeuVector, SharedFleet, Agent)> {
     let neuvector = NeuVector::install(test, InitialState::Example).await?;
-    let (fleet, agent) = enrol_with(&neuvector, "").await;
+    let (fleet, agent) = enroll_with(&neuvector, "").await;
     Some((neuvector, fleet, agent))
 }
 
 /// Enrolls an agent that backs up NeuVector and its Kubernetes objects, with only the permissions
 /// that `agent rbac` prints.
-pub(crate) async fn enrol_with(neuvector: &NeuVector, more: &str) -> (SharedFleet, Agent) {
+pub(crate) async fn enroll_with(neuvector: &NeuVector, more: &str) -> (SharedFleet, Agent) {
     let tables = format!("{OBJECTS}{}{more}", table(neuvector).await);
-    let (_, tables) = account_with_permissions(
-        &neuvector.server,
-        &Cli::without_operator(),
-        "agent",
-        &tables,
-        &[],
-    )
-    .await;
+    let (_, tables) =
+        account_with_permissions(&neuvector.server, &Cli::without_user(), "agent", &tables, &[])
+            .await;
     let (fleet, agent) = enroll_agent(&tables).await;
     // The watcher starts a backup of its own, which must not fall between the steps of a test.
     until("the watcher's first backup", async || (newest(&agent).await > 0).then_some(())).await;
@@ -63,12 +58,12 @@ pub(crate) async fn enrol_with(neuvector: &NeuVector, more: &str) -> (SharedFlee
 pub(crate) async fn restore_to_neuvector(
     neuvector: &NeuVector,
     agent: &Agent,
-    point: u64,
+    backup: u64,
     more: &[&str],
 ) -> CliOutput {
     restore(
         agent,
-        point,
+        backup,
         &[&["--to-neuvector", "--kubeconfig", text(&neuvector.admin())], more].concat(),
     )
     .await
@@ -137,8 +132,8 @@ async fn neuvector_backups_complete_with_reader_key_and_export_retries() {
         return;
     };
     neuvector.server.create(RULES, &rule("edge", 443)).await;
-    let (fleet, agent) = enrol_with(&neuvector, "slow_seconds = 8\n").await;
-    let point = back_up_complete(&agent).await;
+    let (fleet, agent) = enroll_with(&neuvector, "slow_seconds = 8\n").await;
+    let backup = back_up_complete(&agent).await;
     let advice = ["neuvector-secret-alert", "neuvector-no-resources"];
     assert_findings(&agent, &advice).await;
     for weak in ["controller-no-volume", "controller-not-spread", "controller-no-init-config"] {
@@ -146,7 +141,7 @@ async fn neuvector_backups_complete_with_reader_key_and_export_retries() {
             until("the vendor's advice is told", async || find_finding(&agent, weak).await).await;
         assert_eq!(weak_finding["subject"], "neuvector/controller");
     }
-    let shown = show(&agent, point).await;
+    let shown = show(&agent, backup).await;
     for (path, is_key) in [
         ("store-secret.json", true),
         ("admin-key", true),
@@ -159,14 +154,14 @@ async fn neuvector_backups_complete_with_reader_key_and_export_retries() {
     }
     assert_eq!(show(&agent, back_up_complete(&agent).await).await["added_bytes"], 0);
     let files = fleet.scratch("files");
-    restore(&agent, point, &["--source", "neuvector", "--to", text(&files)]).await.success();
+    restore(&agent, backup, &["--source", "neuvector", "--to", text(&files)]).await.success();
     let server =
-        Cli::without_operator().json(&["neuvector", "get", text(&files), "server/ldap1"]).await;
+        Cli::without_user().json(&["neuvector", "get", text(&files), "server/ldap1"]).await;
     assert_eq!(server["ldap"]["bind_password"], EXAMPLE_BIND_PASSWORD);
     assert_eq!(neuvector.controller().await.sessions(), 0);
 
     let slow = Fault::MissedLocks { endpoints: Vec::new(), times: 4, wait: Duration::from_secs(8) };
-    for (fault, taken, proof, finding) in [
+    for (fault, taken, status, finding) in [
         (missed_locks(&["group", "admission_control"], 3), 4, "proved", None),
         (missed_locks(&["registry"], 1), 2, "proved", None),
         (
@@ -185,12 +180,12 @@ async fn neuvector_backups_complete_with_reader_key_and_export_retries() {
     ] {
         let before = export_count(&neuvector).await;
         neuvector.controller().await.fault(fault.clone());
-        let (point, backup_status) = back_up(&agent).await;
-        assert!(backup_status.starts_with(proof), "{fault:?}: {backup_status}");
+        let (backup, backup_status) = back_up(&agent).await;
+        assert!(backup_status.starts_with(status), "{fault:?}: {backup_status}");
         assert_eq!(export_count(&neuvector).await - before, taken, "{fault:?}");
         assert_findings(&agent, &[&advice[..], finding.as_slice()].concat()).await;
         // Keys that are missing from an incomplete export are not treated as deleted.
-        let shown = show(&agent, point).await;
+        let shown = show(&agent, backup).await;
         for path in ["group/quay-web", "registry/quay-hub", "policy/default/rule/3"] {
             assert!(!item(&shown, &format!("object/config/{path}")).is_null(), "{fault:?}: {path}");
         }
@@ -244,13 +239,13 @@ async fn neuvector_secret_or_admin_key_errors_raise_findings() {
     neuvector.server.delete(STORE_SECRET).await;
     let tables = format!("{}kubeconfig = {:?}\n", table(&neuvector).await, neuvector.admin());
     let (fleet, agent) = enroll_agent(&tables).await;
-    let expect_backup = async |proof: &str, findings: &[&str]| {
-        let (point, backup_status) = back_up(&agent).await;
-        assert!(backup_status.starts_with(proof), "{findings:?}: {backup_status}");
+    let expect_backup = async |status: &str, findings: &[&str]| {
+        let (backup, backup_status) = back_up(&agent).await;
+        assert!(backup_status.starts_with(status), "{findings:?}: {backup_status}");
         let all = ["resources-not-kept", "no-resources"].iter().chain(findings);
         let all: Vec<String> = all.map(|kind| format!("neuvector-{kind}")).collect();
         assert_findings(&agent, &all.iter().map(String::as_str).collect::<Vec<_>>()).await;
-        point
+        backup
     };
     expect_backup("unproved the store Secret does not exist", &["secret-missing"]).await;
     until("it was never kept", async || {
@@ -282,13 +277,13 @@ async fn neuvector_secret_or_admin_key_errors_raise_findings() {
     neuvector.server.delete(STORE_SECRET).await;
     expect_backup("unproved the store Secret was deleted", &["secret-deleted"]).await;
     neuvector.put_keys(&with(1, vec![9; 32])).await;
-    let point = expect_backup(
+    let backup = expect_backup(
         "failed the store Secret does not decrypt",
         &["secret-replaced", "secret-wrong"],
     )
     .await;
     let files = fleet.scratch("secret");
-    restore(&agent, point, &["--to", text(&files), "--include", "store-secret.json"])
+    restore(&agent, backup, &["--to", text(&files), "--include", "store-secret.json"])
         .await
         .success();
     let kept =
@@ -303,12 +298,12 @@ async fn neuvector_secret_or_admin_key_errors_raise_findings() {
 
     let twice = neuvector.controller().await.encrypt(&field);
     change(&neuvector, "registry/quay-hub", |registry| registry["password"] = twice.into()).await;
-    let point =
+    let backup =
         expect_backup("failed encrypted fields are damaged", &["secret-replaced", "damaged"]).await;
     // The rest of the backup is restored, and the damaged field is named and left empty.
     change(&neuvector, "group/quay-web", |group| *group = Value::Null).await;
     let done =
-        restore_to_neuvector(&neuvector, &agent, point, &["--on-conflict", "overwrite"]).await;
+        restore_to_neuvector(&neuvector, &agent, backup, &["--on-conflict", "overwrite"]).await;
     assert!(done.exit == 6 && done.stdout.contains("/password is damaged"), "{done:?}");
     let restored = state(&neuvector).await;
     assert!(restored.contains_key("group/quay-web"));
@@ -322,8 +317,8 @@ async fn neuvector_secret_or_admin_key_errors_raise_findings() {
     .await;
     expect_backup("proved", &["secret-replaced", "admin-key-ends"]).await;
     change(&neuvector, "apikey/admin", |key| *key = Value::Null).await;
-    let point = expect_backup("proved", &["secret-replaced", "no-admin-key"]).await;
-    assert!(item(&show(&agent, point).await, "admin-key").is_null());
+    let backup = expect_backup("proved", &["secret-replaced", "no-admin-key"]).await;
+    assert!(item(&show(&agent, backup).await, "admin-key").is_null());
 }
 
 #[tests::second_tier]
@@ -343,7 +338,7 @@ async fn neuvector_under_the_fixed_key_needs_newer_restore_target() {
     });
     neuvector.scale(3).await;
     neuvector.server.delete(STORE_SECRET).await;
-    let (_fleet, agent) = enrol_with(&neuvector, "").await;
+    let (_fleet, agent) = enroll_with(&neuvector, "").await;
     let old = back_up_complete(&agent).await;
     assert_findings(&agent, &["fixed-key", "neuvector-old", "neuvector-no-resources"]).await;
     // Both findings depend on the backup's contents, and this version has no store Secret.

@@ -37,7 +37,7 @@ fn unpacked(file: &Path) -> String {
 
 /// Runs a `strongroom neuvector` command in `directory`.
 async fn run(directory: &Path, arguments: &str) -> CliOutput {
-    let mut command = Cli::without_operator()
+    let mut command = Cli::without_user()
         .command(&[&["neuvector"], &*arguments.split(' ').collect::<Vec<_>>()].concat());
     command.current_dir(directory);
     Cli::finish(command).await
@@ -45,7 +45,7 @@ async fn run(directory: &Path, arguments: &str) -> CliOutput {
 
 async fn run_for_text(directory: &Path, arguments: &str) -> String {
     let arguments = [&["neuvector"], &*arguments.split(' ').collect::<Vec<_>>()].concat();
-    let mut command = Cli::without_operator().table_command(&arguments);
+    let mut command = Cli::without_user().table_command(&arguments);
     command.current_dir(directory);
     Cli::finish(command).await.success().stdout
 }
@@ -310,7 +310,7 @@ async fn neuvector_files_list_and_diff_hide_values_unlike_get() {
     ] {
         assert_eq!(listed.contains(&format!(" {row}")), exists, "{row}: {listed}");
     }
-    assert!(!listed.contains(counterpart::EXAMPLE_BIND_PASSWORD));
+    assert!(!listed.contains(neuvector_mock::EXAMPLE_BIND_PASSWORD));
     std::fs::write(here.join("other"), r#"{"stringData": {"1": "another"}}"#)
         .expect("a file can be made");
     let wrong = run_for_text(here, "list new server --keys other").await;
@@ -332,7 +332,7 @@ async fn neuvector_files_list_and_diff_hide_values_unlike_get() {
     );
     for path in ["object/config/server/ldap1", "server/ldap1"] {
         let server = run(here, &format!("get nv.gz {path} --keys keys")).await.success().json();
-        assert_eq!(server["ldap"]["bind_password"], counterpart::EXAMPLE_BIND_PASSWORD);
+        assert_eq!(server["ldap"]["bind_password"], neuvector_mock::EXAMPLE_BIND_PASSWORD);
     }
     assert_eq!(
         run(here, "get nv.gz admission/1002").await.success().json()["comment"],

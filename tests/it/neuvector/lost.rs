@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use counterpart::{EXAMPLE_PASSWORD, Fault, InitialState};
+use neuvector_mock::{EXAMPLE_PASSWORD, Fault, InitialState};
 use proto_types::Code;
 use serde_json::json;
 use tests::servers::neuvector::{DEFINITION, NeuVector, RULES, STORE_SECRET, rule};
@@ -14,7 +14,7 @@ use tests::{Agent, Fleet, Runbook, text};
 use crate::bucket::reader::lose_coordinators;
 use crate::kubernetes::backup::{account_with_permissions, items, newest};
 use crate::neuvector::backup::{
-    OBJECTS, change, enrol_with, find_finding, restore_to_neuvector, state, table,
+    OBJECTS, change, enroll_with, find_finding, restore_to_neuvector, state, table,
 };
 use crate::vault::backup::{back_up_complete, enroll_agent, kek_flag, restore};
 
@@ -43,7 +43,7 @@ async fn operations_neuvector_lost_is_restored_to_an_earlier_backup() {
     server.create(RULES, &rule("edge", 80)).await;
     let init = json!({"metadata": {"name": "neuvector-init"}, "data": {"sysinitcfg.yaml": "{}"}});
     server.create("/api/v1/namespaces/neuvector/configmaps", &init).await;
-    let (fleet, agent) = enrol_with(&neuvector, "").await;
+    let (fleet, agent) = enroll_with(&neuvector, "").await;
     let mut moments = Vec::new();
     for number in 1..=10_u64 {
         let (group, password) = (
@@ -69,7 +69,7 @@ async fn operations_neuvector_lost_is_restored_to_an_earlier_backup() {
         }
         moments.push((back_up_complete(&agent).await, state(&neuvector).await));
     }
-    let (keys, (point, fourth)) = (neuvector.keys().await, moments.swap_remove(3));
+    let (keys, (backup, fourth)) = (neuvector.keys().await, moments.swap_remove(3));
     assert!(fourth.contains_key("group/crew-4") && !fourth.contains_key("group/crew-5"));
 
     // Stop all controllers, wipe the volume except for one file, and delete the Secret and the
@@ -108,7 +108,7 @@ async fn operations_neuvector_lost_is_restored_to_an_earlier_backup() {
     let (kubeconfig, _) =
         account_with_permissions(server, &agent.cli, "restorer", source, &["--restore"]).await;
     let (kek, name, work) =
-        (kek_flag(&agent), format!("{}@{point}", agent.cluster), fleet.scratch("work"));
+        (kek_flag(&agent), format!("{}@{backup}", agent.cluster), fleet.scratch("work"));
     let variables = [
         ("CLUSTER", &*agent.cluster),
         ("POINT", &name),
@@ -177,8 +177,8 @@ async fn invariant_e1_a_neuvector_confirmed_empty_is_auto_restored() {
     };
     let server = &neuvector.server;
     server.create(RULES, &rule("edge", 80)).await;
-    let (_fleet, agent) = enrol_with(&neuvector, "auto_restore = \"on_empty\"\n").await;
-    let (point, then, keys) =
+    let (_fleet, agent) = enroll_with(&neuvector, "auto_restore = \"on_empty\"\n").await;
+    let (backup, then, keys) =
         (back_up_complete(&agent).await, state(&neuvector).await, neuvector.keys().await);
     until_with_timeout(DEADLINE, "the advice is told", async || {
         find_finding(&agent, "controller-not-spread").await
@@ -223,7 +223,7 @@ async fn invariant_e1_a_neuvector_confirmed_empty_is_auto_restored() {
     })
     .await;
     assert!(finding["severity"] == "warning", "{finding}");
-    assert!(finding["message"].to_string().contains(&format!("backup {point}")), "{finding}");
+    assert!(finding["message"].to_string().contains(&format!("backup {backup}")), "{finding}");
     assert_eq!(state(&neuvector).await, then);
     assert_eq!((neuvector.keys().await, neuvector.starts()), (keys, 4));
     assert_eq!(port_of(&neuvector, "edge").await, "tcp/80");
@@ -246,7 +246,7 @@ async fn invariant_e1_a_neuvector_with_data_is_not_overwritten() {
         return;
     };
     // All users log in by other means, so `admin` permanently keeps the bootstrap password.
-    let (_fleet, agent) = enrol_with(&neuvector, "auto_restore = \"on_empty\"\n").await;
+    let (_fleet, agent) = enroll_with(&neuvector, "auto_restore = \"on_empty\"\n").await;
     change(&neuvector, "registry/theirs", |value| *value = json!({"name": "theirs"})).await;
     for key in ["apikey/reader", "apikey/admin"] {
         change(&neuvector, key, |value| *value = json!(null)).await;
@@ -308,27 +308,27 @@ async fn neuvector_restore_into_another_cluster_requires_its_name() {
     let test = "neuvector_restore_into_another_cluster_requires_its_name";
     let Some(lost) = NeuVector::install(test, InitialState::Example).await else { return };
     lost.server.create(RULES, &rule("edge", 80)).await;
-    let (_fleet, mut agent) = enrol_with(&lost, "").await;
-    let (point, then, keys) =
+    let (_fleet, mut agent) = enroll_with(&lost, "").await;
+    let (backup, then, keys) =
         (back_up_complete(&agent).await, state(&lost).await, lost.keys().await);
     agent.kill();
     drop(lost);
     let new = NeuVector::install(test, InitialState::Empty).await.expect("it started once");
     new.scale(0).await;
-    restore_to_neuvector(&new, &agent, point, &[]).await.assert_refused(
+    restore_to_neuvector(&new, &agent, backup, &[]).await.assert_refused(
         "unnamed",
         Code::WrongCluster,
         &["--into-cluster test", "SAML"],
     );
     let named = ["--into-cluster", "test"];
     // The existing Secret has a different key, and it is unknown what data that key encrypts.
-    restore_to_neuvector(&new, &agent, point, &named).await.assert_refused(
+    restore_to_neuvector(&new, &agent, backup, &named).await.assert_refused(
         "another key",
         Code::WrongKey,
         &["key 1"],
     );
     new.server.delete(STORE_SECRET).await;
-    restore_to_neuvector(&new, &agent, point, &named).await.assert_refused(
+    restore_to_neuvector(&new, &agent, backup, &named).await.assert_refused(
         "none runs",
         Code::Unavailable,
         &["neuvector-controller-pod"],
@@ -336,12 +336,12 @@ async fn neuvector_restore_into_another_cluster_requires_its_name() {
     assert_eq!((new.keys().await, port_of(&new, "edge").await), (keys, "tcp/80".to_owned()));
     new.scale(3).await;
     let part = [&named[..], &["--include", "group/quay-web"]].concat();
-    restore_to_neuvector(&new, &agent, point, &part).await.assert_refused(
+    restore_to_neuvector(&new, &agent, backup, &part).await.assert_refused(
         "a part",
         Code::Conflict,
         &["--include"],
     );
-    let report = restore_to_neuvector(&new, &agent, point, &named).await.success().json();
+    let report = restore_to_neuvector(&new, &agent, backup, &named).await.success().json();
     assert!(report["warnings"].to_string().contains("SAML"), "{report}");
     assert_eq!((state(&new).await, new.starts()), (then.clone(), 2));
 
@@ -361,7 +361,7 @@ async fn neuvector_restore_into_another_cluster_requires_its_name() {
         "--kubeconfig",
         text(&admin),
     ];
-    restore(&agent, point, &[&both[..], &named].concat()).await.success();
+    restore(&agent, backup, &[&both[..], &named].concat()).await.success();
     assert!(new.starts() == 4 && new.admission_survives_restart().await);
 
     // Authenticate with a password when no API key is left.
@@ -374,7 +374,7 @@ async fn neuvector_restore_into_another_cluster_requires_its_name() {
     restore_to_neuvector(
         &new,
         &agent,
-        point,
+        backup,
         &[&named[..], &["--neuvector-password-file", text(&password)]].concat(),
     )
     .await
@@ -394,7 +394,7 @@ async fn operations_neuvector_lost_with_the_coordinators() {
     let (work, volume) = (fleet.scratch("work"), fleet.scratch("volume"));
     let mut agent = Agent::enroll_with(&fleet, "harbour", &work, &tables).await;
     until_true("the watcher's first backup", async || newest(&agent).await > 0).await;
-    let (point, then) =
+    let (backup, then) =
         (format!("harbour@{}", back_up_complete(&agent).await), state(&neuvector).await);
     let access = lose_coordinators(&mut fleet, &mut agent).await;
     neuvector.server.delete(STORE_SECRET).await;
@@ -402,7 +402,7 @@ async fn operations_neuvector_lost_with_the_coordinators() {
     neuvector.await_start(2).await;
 
     let mut variables = vec![
-        ("POINT", &*point),
+        ("POINT", &*backup),
         ("KUBECONFIG", text(&admin)),
         ("WORK", text(&work)),
         ("VOLUME", text(&volume)),

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use counterpart::{Fault, InitialState};
+use neuvector_mock::{Fault, InitialState};
 use proto_types::Code;
 use serde_json::{Value, json};
 use tests::servers::neuvector::{NeuVector, SECRETS, STORE_SECRET};
@@ -11,7 +11,7 @@ use tests::wait::until_true;
 use tests::{Agent, SharedFleet, text};
 
 use crate::kubernetes::backup::account_with_permissions;
-use crate::neuvector::backup::{change, enrol_with, restore_to_neuvector, state};
+use crate::neuvector::backup::{change, enroll_with, restore_to_neuvector, state};
 use crate::vault::backup::{back_up_complete, failing_backup, restore};
 
 const OVERWRITE: [&str; 2] = ["--on-conflict", "overwrite"];
@@ -20,9 +20,9 @@ const LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces/neuvector/leases/st
 /// Installs NeuVector and backs it up.
 async fn backed_up(test: &str, more: &str) -> Option<(NeuVector, SharedFleet, Agent, u64)> {
     let neuvector = NeuVector::install(test, InitialState::Example).await?;
-    let (fleet, agent) = enrol_with(&neuvector, &format!("wait_seconds = 0\n{more}")).await;
-    let point = back_up_complete(&agent).await;
-    Some((neuvector, fleet, agent, point))
+    let (fleet, agent) = enroll_with(&neuvector, &format!("wait_seconds = 0\n{more}")).await;
+    let backup = back_up_complete(&agent).await;
+    Some((neuvector, fleet, agent, backup))
 }
 
 /// Asserts that a backup cannot read NeuVector, and that the reason includes `advice`.
@@ -54,7 +54,7 @@ async fn keep_lease(neuvector: &NeuVector) -> ! {
 #[tests::second_tier]
 async fn neuvector_backup_and_restore_survive_a_dying_replica() {
     let test = "neuvector_backup_and_restore_survive_a_dying_replica";
-    let Some((neuvector, _fleet, agent, point)) = backed_up(test, "").await else { return };
+    let Some((neuvector, _fleet, agent, backup)) = backed_up(test, "").await else { return };
     let then = state(&neuvector).await;
     neuvector.controller().await.fault(Fault::ReplicaDiesDuringExport);
     back_up_complete(&agent).await;
@@ -64,7 +64,8 @@ async fn neuvector_backup_and_restore_survive_a_dying_replica() {
     for fault in [Fault::ReplicaDiesDuringExport, Fault::ReplicaDiesDuringImport { pairs: 20 }] {
         neuvector.controller().await.fault(fault);
     }
-    let report = restore_to_neuvector(&neuvector, &agent, point, &OVERWRITE).await.success().json();
+    let report =
+        restore_to_neuvector(&neuvector, &agent, backup, &OVERWRITE).await.success().json();
     assert_eq!(report["report"]["imports"], 2);
     assert_eq!((state(&neuvector).await, neuvector.starts()), (then.clone(), 1));
 
@@ -72,26 +73,26 @@ async fn neuvector_backup_and_restore_survive_a_dying_replica() {
     // imports again even if no key is missing.
     neuvector.controller().await.interrupt_import();
     assert_backup_fails(&agent, "--to-neuvector").await;
-    restore_to_neuvector(&neuvector, &agent, point, &OVERWRITE).await.success();
+    restore_to_neuvector(&neuvector, &agent, backup, &OVERWRITE).await.success();
     back_up_complete(&agent).await;
 
     lose_registry(&neuvector).await;
     neuvector.controller().await.interrupt_import();
     let part = ["--include", "registry/quay-hub"];
-    restore_to_neuvector(&neuvector, &agent, point, &part).await.success();
+    restore_to_neuvector(&neuvector, &agent, backup, &part).await.success();
     assert_eq!(state(&neuvector).await, then);
 }
 
 #[tests::second_tier]
 async fn neuvector_restore_waits_for_the_slowest_replica() {
     let test = "neuvector_restore_waits_for_the_slowest_replica";
-    let Some((neuvector, _fleet, agent, point)) = backed_up(test, "").await else { return };
+    let Some((neuvector, _fleet, agent, backup)) = backed_up(test, "").await else { return };
     let then = state(&neuvector).await;
     neuvector.server.delete(STORE_SECRET).await;
     neuvector.kill().await;
     neuvector.await_start(2).await;
     neuvector.configure_next_start(|next| next.last_replica_delay = Duration::from_secs(22));
-    restore_to_neuvector(&neuvector, &agent, point, &[]).await.success();
+    restore_to_neuvector(&neuvector, &agent, backup, &[]).await.success();
     assert_eq!((state(&neuvector).await, neuvector.starts()), (then, 3));
     assert!(neuvector.controller().await.has_all_webhooks().await);
 }
@@ -99,22 +100,22 @@ async fn neuvector_restore_waits_for_the_slowest_replica() {
 #[tests::second_tier]
 async fn neuvector_repeated_restore_waits_for_the_running_import() {
     let test = "neuvector_repeated_restore_waits_for_the_running_import";
-    let Some((neuvector, _fleet, agent, point)) = backed_up(test, "").await else { return };
+    let Some((neuvector, _fleet, agent, backup)) = backed_up(test, "").await else { return };
     // A killed restore leaves its Lease, which expires after 15 s, and its import.
     hold_lease(&neuvector, "killed").await;
     neuvector.controller().await.fault(Fault::ImportRejectsLogins(Duration::from_secs(30)));
-    restore_to_neuvector(&neuvector, &agent, point, &OVERWRITE).await.success();
+    restore_to_neuvector(&neuvector, &agent, backup, &OVERWRITE).await.success();
     assert!(neuvector.server.get(LEASE).await["spec"]["holderIdentity"].is_null());
 }
 
 #[tests::second_tier]
 async fn neuvector_restores_by_users_exclude_each_other() {
     let test = "neuvector_restores_by_users_exclude_each_other";
-    let Some((neuvector, _fleet, agent, point)) = backed_up(test, "").await else { return };
+    let Some((neuvector, _fleet, agent, backup)) = backed_up(test, "").await else { return };
     lose_registry(&neuvector).await;
     hold_lease(&neuvector, "another restore").await;
     let busy = tokio::select! {
-        done = restore_to_neuvector(&neuvector, &agent, point, &["--neuvector-wait", "2s"]) => done,
+        done = restore_to_neuvector(&neuvector, &agent, backup, &["--neuvector-wait", "2s"]) => done,
         never = keep_lease(&neuvector) => never,
     };
     busy.assert_refused("held", Code::Busy, &["strongroom-restore"]);
@@ -128,7 +129,7 @@ async fn neuvector_restores_by_users_exclude_each_other() {
         lease["spec"]["holderIdentity"].as_str().is_some_and(|holder| !holder.is_empty())
     };
     let (done, ()) = tokio::join!(
-        restore_to_neuvector(&neuvector, &agent, point, &OVERWRITE),
+        restore_to_neuvector(&neuvector, &agent, backup, &OVERWRITE),
         until_true("the restore holds the Lease", is_held)
     );
     done.success();
@@ -139,7 +140,7 @@ async fn neuvector_restores_by_users_exclude_each_other() {
     let (kubeconfig, _) =
         account_with_permissions(&neuvector.server, &agent.cli, "reader", source, &[]).await;
     let flags = ["--to-neuvector", "--kubeconfig", text(&kubeconfig), "--include", "system"];
-    let report = restore(&agent, point, &flags).await.success().json();
+    let report = restore(&agent, backup, &flags).await.success().json();
     assert!(report["warnings"].to_string().contains("auto_restore"), "{report}");
 }
 
@@ -166,14 +167,14 @@ async fn invariant_e1_neuvector_auto_restore_yields_to_a_user() {
 #[tests::second_tier]
 async fn neuvector_old_certificate_is_trusted_until_pods_restart() {
     let test = "neuvector_old_certificate_is_trusted_until_pods_restart";
-    let Some((neuvector, _fleet, agent, point)) = backed_up(test, "").await else { return };
+    let Some((neuvector, _fleet, agent, backup)) = backed_up(test, "").await else { return };
     let (old, then) = (neuvector.identity(), state(&neuvector).await);
     for _ in 0..2 {
         neuvector.renew_certificate().await;
         back_up_complete(&agent).await;
     }
     lose_registry(&neuvector).await;
-    restore_to_neuvector(&neuvector, &agent, point, &OVERWRITE).await.success();
+    restore_to_neuvector(&neuvector, &agent, backup, &OVERWRITE).await.success();
     assert_eq!(state(&neuvector).await, then);
 
     // Pods that are newer than the Secret must present its certificate. Timestamps have whole seconds.
@@ -185,7 +186,7 @@ async fn neuvector_old_certificate_is_trusted_until_pods_restart() {
     neuvector.kill().await;
     neuvector.await_start(2).await;
     assert_backup_fails(&agent, "rollout restart").await;
-    let refused = restore_to_neuvector(&neuvector, &agent, point, &OVERWRITE).await;
+    let refused = restore_to_neuvector(&neuvector, &agent, backup, &OVERWRITE).await;
     refused.assert_refused("old", Code::Unavailable, &["certificate"]);
     assert!(refused.stderr.contains("--neuvector-ca") && !refused.stderr.contains("port-forward"));
     assert!(neuvector.controller().await.requests().is_empty());

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use counterpart::{Fault, InitialState};
+use neuvector_mock::{Fault, InitialState};
 use proto_types::Code;
 use serde_json::{Value, json};
 use tests::servers::neuvector::{NeuVector, RULES, STORE_SECRET, rule};
@@ -12,7 +12,7 @@ use tests::{Agent, text, until};
 
 use crate::kubernetes::backup::{self as kubernetes, items};
 use crate::neuvector::backup::{
-    change, enrol_with, find_finding, restore_to_neuvector, start_neuvector, state,
+    change, enroll_with, find_finding, restore_to_neuvector, start_neuvector, state,
 };
 use crate::vault::backup::{back_up_complete, outcome, restore, run_with_kek};
 
@@ -45,8 +45,8 @@ async fn add_resource(neuvector: &NeuVector) {
 async fn newest(agent: &Agent) -> (u64, String) {
     let number = kubernetes::newest(agent).await;
     let shown = agent.cli.json(&["backup", "show", &format!("{}@{number}", agent.cluster)]).await;
-    let proof = shown["proofs"].as_array().and_then(|all| all.last()).expect("a status");
-    (number, proof["state"].as_str().unwrap_or_default().to_owned())
+    let status = shown["proofs"].as_array().and_then(|all| all.last()).expect("a status");
+    (number, status["state"].as_str().unwrap_or_default().to_owned())
 }
 
 #[tests::second_tier]
@@ -55,9 +55,9 @@ async fn neuvector_restores_custom_resources_and_fails_on_weaker_modes() {
     let Some(neuvector) = NeuVector::install(test, InitialState::Example).await else { return };
     add_resource(&neuvector).await;
     change(&neuvector, STATISTICS, |all| *all = json!({"k8s_denied_requests": 1})).await;
-    let (_fleet, agent) = enrol_with(&neuvector, "").await;
-    let point = back_up_complete(&agent).await;
-    let full = async |more: &[&str]| restore_to_neuvector(&neuvector, &agent, point, more).await;
+    let (_fleet, agent) = enroll_with(&neuvector, "").await;
+    let backup = back_up_complete(&agent).await;
+    let full = async |more: &[&str]| restore_to_neuvector(&neuvector, &agent, backup, more).await;
 
     // A counter is no conflict, and causes no import.
     change(&neuvector, STATISTICS, |all| all["k8s_denied_requests"] = 9.into()).await;
@@ -122,7 +122,7 @@ async fn neuvector_auto_restore_with_a_weaker_mode_is_critical() {
     let test = "neuvector_auto_restore_with_a_weaker_mode_is_critical";
     let Some(neuvector) = NeuVector::install(test, InitialState::Example).await else { return };
     add_resource(&neuvector).await;
-    let (_fleet, agent) = enrol_with(&neuvector, "auto_restore = \"on_empty\"\n").await;
+    let (_fleet, agent) = enroll_with(&neuvector, "auto_restore = \"on_empty\"\n").await;
     back_up_complete(&agent).await;
     until("the guard is running", async || find_finding(&agent, "controller-not-spread").await)
         .await;
@@ -152,8 +152,8 @@ async fn neuvector_retried_restore_finishes_newer_custom_resources() {
     let Some(neuvector) = NeuVector::install(test, InitialState::Example).await else { return };
     let server = &neuvector.server;
     server.create(RULES, &rule("edge", 80)).await;
-    let (_fleet, agent) = enrol_with(&neuvector, "").await;
-    let point = back_up_complete(&agent).await;
+    let (_fleet, agent) = enroll_with(&neuvector, "").await;
+    let backup = back_up_complete(&agent).await;
     server.apply(&format!("{RULES}/edge"), &rule("edge", 443)).await;
     server.create(RULES, &rule("late", 22)).await;
     back_up_complete(&agent).await;
@@ -161,7 +161,7 @@ async fn neuvector_retried_restore_finishes_newer_custom_resources() {
     server.delete(RULES).await;
 
     // Without controllers, the restore stops after the backup's own resources.
-    let full = async || restore_to_neuvector(&neuvector, &agent, point, &[]).await;
+    let full = async || restore_to_neuvector(&neuvector, &agent, backup, &[]).await;
     assert_eq!(full().await.error().0, Code::Unavailable.as_str());
     assert_eq!(port_of(&neuvector, "edge").await, "tcp/80");
     until("the newest backup has only the older resource", async || {
@@ -177,7 +177,7 @@ async fn neuvector_retried_restore_finishes_newer_custom_resources() {
 
     // A finished restore is not resumed.
     server.delete(&format!("{RULES}/late")).await;
-    restore_to_neuvector(&neuvector, &agent, point, &OVERWRITE).await.success();
+    restore_to_neuvector(&neuvector, &agent, backup, &OVERWRITE).await.success();
     assert_eq!(port_of(&neuvector, "edge").await, "tcp/80");
     assert!(!server.has(&format!("{RULES}/late")).await);
 }
@@ -205,9 +205,9 @@ async fn neuvector_store_secret_always_matches_the_configuration() {
     neuvector.scale(0).await;
     let secret = "core/Secret/neuvector/neuvector-store-secret";
     let arguments = ["--to-kubernetes", "--kubeconfig", text(&admin), "--include", secret];
-    for point in [replaced, deleted] {
-        restore(&agent, point, &arguments).await.success();
-        assert_eq!(neuvector.keys().await, good, "{point}");
+    for backup in [replaced, deleted] {
+        restore(&agent, backup, &arguments).await.success();
+        assert_eq!(neuvector.keys().await, good, "{backup}");
         neuvector.server.delete(STORE_SECRET).await;
     }
 }

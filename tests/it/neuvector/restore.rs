@@ -1,7 +1,7 @@
 //! Tests restoring into a running NeuVector: partial restores by import and through the REST API,
 //! and full restores with import faults.
 
-use counterpart::Fault;
+use neuvector_mock::Fault;
 use proto_types::Code;
 use serde_json::{Value, json};
 use tests::servers::neuvector::NeuVector;
@@ -61,8 +61,8 @@ async fn lose_group(neuvector: &NeuVector) -> Vec<String> {
 async fn neuvector_parts_restore_exactly_and_keep_newer_rules() {
     let test = "neuvector_parts_restore_exactly_and_keep_newer_rules";
     let Some((neuvector, _fleet, agent)) = start_neuvector(test).await else { return };
-    let (point, then) = (back_up_complete(&agent).await, neuvector.controller().await.pairs());
-    let part = async |more: &[&str]| restore_to_neuvector(&neuvector, &agent, point, more).await;
+    let (backup, then) = (back_up_complete(&agent).await, neuvector.controller().await.pairs());
+    let part = async |more: &[&str]| restore_to_neuvector(&neuvector, &agent, backup, more).await;
     let assert_as_then = async |key: &str| {
         let key = format!("object/config/{key}");
         assert_eq!(neuvector.controller().await.pairs().get(&key), Some(&then[&key]), "{key}");
@@ -179,9 +179,9 @@ async fn neuvector_parts_restore_exactly_and_keep_newer_rules() {
 async fn neuvector_parts_by_rest_keep_sessions_and_report_differences() {
     let test = "neuvector_parts_by_rest_keep_sessions_and_report_differences";
     let Some((neuvector, _fleet, agent)) = start_neuvector(test).await else { return };
-    let (point, then) = (back_up_complete(&agent).await, state(&neuvector).await);
+    let (backup, then) = (back_up_complete(&agent).await, state(&neuvector).await);
     let part = async |more: &[&str]| {
-        restore_to_neuvector(&neuvector, &agent, point, &[&["--keep-sessions"], more].concat())
+        restore_to_neuvector(&neuvector, &agent, backup, &[&["--keep-sessions"], more].concat())
             .await
     };
     lose_group(&neuvector).await;
@@ -222,8 +222,8 @@ async fn neuvector_parts_by_rest_keep_sessions_and_report_differences() {
 async fn neuvector_full_restore_retries_import_until_export_matches() {
     let test = "neuvector_full_restore_retries_import_until_export_matches";
     let Some((neuvector, _fleet, agent)) = start_neuvector(test).await else { return };
-    let (point, then) = (back_up_complete(&agent).await, state(&neuvector).await);
-    let whole = async |more: &[&str]| restore_to_neuvector(&neuvector, &agent, point, more).await;
+    let (backup, then) = (back_up_complete(&agent).await, state(&neuvector).await);
+    let whole = async |more: &[&str]| restore_to_neuvector(&neuvector, &agent, backup, more).await;
     assert_eq!(whole(&[]).await.success().json()["changed"], false);
     assert!(neuvector.controller().await.imports().is_empty());
     lose_group(&neuvector).await;
@@ -240,7 +240,7 @@ async fn neuvector_full_restore_retries_import_until_export_matches() {
     // A restore of the Kubernetes objects does not replace the store Secret either.
     let objects = ["--to-kubernetes", "--kubeconfig", text(&neuvector.admin())].map(str::to_owned);
     let objects: Vec<&str> = objects.iter().map(String::as_str).chain(OVERWRITE).collect();
-    let report = restore(&agent, point, &objects).await.success().json();
+    let report = restore(&agent, backup, &objects).await.success().json();
     assert_eq!(outcome(&report, "core/Secret/neuvector/neuvector-store-secret"), "skipped");
     assert_eq!(neuvector.keys().await[&1], [7; 32]);
     let more = keys.into_iter().chain([(2, vec![7; 32])]).collect();

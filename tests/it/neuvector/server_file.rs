@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use counterpart::{EXAMPLE_PASSWORD, InitialState};
+use neuvector_mock::{EXAMPLE_PASSWORD, InitialState};
 use proto_types::Code;
 use serde_json::Value;
 use tests::cli::CliOutput;
@@ -15,7 +15,7 @@ async fn restore(neuvector: &NeuVector, file: &Path, parts: &[&[&str]]) -> CliOu
     let (admin, safety) = (neuvector.admin(), neuvector.directory().join("safety"));
     let target = ["--to-neuvector", "--kubeconfig", text(&admin), "--safety-dir", text(&safety)];
     let words = [&["restore", "--from", text(file)][..], &target, &parts.concat()].concat();
-    Cli::without_operator().run(&words).await
+    Cli::without_user().run(&words).await
 }
 
 #[tests::second_tier]
@@ -45,7 +45,7 @@ async fn neuvector_volume_is_restored_with_the_usual_checks_and_undo() {
     restore(&neuvector, &files, &[&access, &["--on-conflict", "overwrite"]]).await.success();
     assert!(state(&neuvector).await.contains_key("group/quay-web"));
     let undo = [&["undo", "--yes", "--on-conflict", "overwrite"][..], &login].concat();
-    Cli::without_operator().run(&undo).await.success();
+    Cli::without_user().run(&undo).await.success();
     assert!(!state(&neuvector).await.contains_key("group/quay-web"));
 }
 

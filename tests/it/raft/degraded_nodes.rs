@@ -23,7 +23,7 @@ async fn slow_disk_moves_leadership_and_raises_finding() {
     // Each poll appends an entry, so that every log has something to sync.
     let leader = until_with_timeout(Duration::from_secs(60), "another node leads", async || {
         inside.fleet.log_time(2).await;
-        let viewer = inside.fleet.operator(Role::Viewer);
+        let viewer = inside.fleet.user(Role::Viewer);
         let request = v1::GetStatusRequest { stale: false, brief: false };
         let status = viewer.fleet(&inside.fleet.address(2)).get_status(request).await.answer();
         let status = status.ok()?;
@@ -37,7 +37,7 @@ async fn slow_disk_moves_leadership_and_raises_finding() {
     inside.disk(1).set_delay(Duration::ZERO);
     until_with_timeout(Duration::from_secs(60), "the finding ends by itself", async || {
         inside.fleet.log_time(2).await;
-        let viewer = inside.fleet.operator(Role::Viewer);
+        let viewer = inside.fleet.user(Role::Viewer);
         let request = v1::GetStatusRequest { stale: false, brief: false };
         let status = viewer.fleet(&inside.fleet.address(2)).get_status(request).await.answer();
         status.ok().filter(|status| !has_active_finding(status, "disk-slow", 1)).map(drop)

@@ -271,7 +271,7 @@ impl InProcessFleet {
         what: &str,
         predicate: impl Fn(&v1::GetStatusResponse) -> bool,
     ) -> v1::GetStatusResponse {
-        let viewer = self.fleet.operator(Role::Viewer);
+        let viewer = self.fleet.user(Role::Viewer);
         until_with_timeout(WAIT_TIMEOUT, what, async || {
             for node in NODES {
                 if self.running[at(node)].is_none() {
@@ -292,7 +292,7 @@ impl InProcessFleet {
 
     /// Transfers leadership to `node` and waits until it leads.
     pub(crate) async fn lead(&self, node: u64) {
-        let admin = self.fleet.operator(Role::Admin);
+        let admin = self.fleet.user(Role::Admin);
         until_with_timeout(WAIT_TIMEOUT, "the node leads", async || {
             let request = v1::TransferLeaderRequest { node_id: node, ..Default::default() };
             let mut client = admin.fleet(&self.fleet.address(node));

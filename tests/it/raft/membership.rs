@@ -17,10 +17,10 @@ use tests::faults::crash_points::noise;
 use crate::raft::restart::bundles_of;
 
 /// Asserts that `node` serves every bundle of these backups from its own disk.
-pub(crate) async fn assert_served(fleet: &Fleet, node: u64, points: &[v1::Point]) {
-    let viewer = fleet.operator(Role::Viewer);
-    for point in points {
-        for id in bundles_of(point) {
+pub(crate) async fn assert_served(fleet: &Fleet, node: u64, backups: &[v1::Point]) {
+    let viewer = fleet.user(Role::Viewer);
+    for backup in backups {
+        for id in bundles_of(backup) {
             let bytes = read_bundle(&viewer, &fleet.address(node), id).await;
             let bytes = bytes.unwrap_or_else(|e| panic!("node {node}: {}: {e}", e.code()));
             assert_eq!(proto_types::BundleId::of(&bytes), id);
@@ -44,13 +44,13 @@ async fn membership_three_to_five_to_three_under_load_loses_nothing() {
     let enough = Arc::new(AtomicBool::new(false));
     let stop = enough.clone();
     let writer = tokio::spawn(async move {
-        let mut points = vec![];
+        let mut backups = vec![];
         while !stop.load(Ordering::Relaxed) {
-            let content = noise(50_000, 100 + points.len() as u64);
+            let content = noise(50_000, 100 + backups.len() as u64);
             let content = [TestFileContent::file("a", &content)];
-            points.extend(harbour.backup_unless_busy(&address, &content).await);
+            backups.extend(harbour.backup_unless_busy(&address, &content).await);
         }
-        points
+        backups
     });
 
     for expected in [4, 5] {
@@ -71,9 +71,9 @@ async fn membership_three_to_five_to_three_under_load_loses_nothing() {
         assert!(last.contains("error[PERMISSION_DENIED]"), "{last}");
     }
     enough.store(true, Ordering::Relaxed);
-    let mut points = writer.await.expect("no backup failed");
-    assert!(points.len() > 3, "{} backups under way", points.len());
-    points.push(first);
+    let mut backups = writer.await.expect("no backup failed");
+    assert!(backups.len() > 3, "{} backups under way", backups.len());
+    backups.push(first);
 
     let status = fleet.status(4).await;
     assert_eq!(ids(&status.nodes, |node| node.voter), [3, 4, 5]);
@@ -83,12 +83,12 @@ async fn membership_three_to_five_to_three_under_load_loses_nothing() {
             status.nodes.iter().any(|n| n.node_id == node && n.missing_bundles == 0)
         })
         .await;
-        assert_served(&fleet, node, &points).await;
+        assert_served(&fleet, node, &backups).await;
     }
     // After the removals, the fleet still tolerates the failure of one node.
     fleet.node_mut(4).kill();
     assert!([3, 5].contains(&fleet.leader().await));
-    assert_served(&fleet, 5, &points).await;
+    assert_served(&fleet, 5, &backups).await;
 
     // A removed node cannot rejoin by restarting.
     fleet.node_mut(1).start();
@@ -123,7 +123,7 @@ async fn membership_wiped_node_rejoins_with_new_id() {
     let mut fleet = Fleet::start().await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
     let contents = [TestFileContent::file("a", &noise(300_000, 7))];
-    let point = harbour.backup(&fleet.address(1), &contents).await;
+    let backup = harbour.backup(&fleet.address(1), &contents).await;
     fleet.node_mut(3).kill();
     std::fs::remove_dir_all(fleet.node(3).data()).expect("the disk is lost");
     // A wiped node must not vote again under its old ID.
@@ -145,7 +145,7 @@ async fn membership_wiped_node_rejoins_with_new_id() {
     .await;
     fleet.node_mut(1).kill();
     fleet.leader().await;
-    assert_served(&fleet, 4, std::slice::from_ref(&point)).await;
+    assert_served(&fleet, 4, std::slice::from_ref(&backup)).await;
     harbour.backup(&fleet.address(4), &[TestFileContent::file("a", b"and on")]).await;
 }
 
@@ -264,7 +264,7 @@ async fn membership_bad_input_is_rejected_with_advice() {
         done.assert_refused(&arguments.join(" "), code, parts);
     }
     // Only admins can change the membership.
-    let operator = fleet.operator(Role::Operator);
+    let operator = fleet.user(Role::Operator);
     let request = v1::RemoveNodeRequest {
         write_id: Some(operator.write_id()),
         node_id: 3,

@@ -24,7 +24,7 @@ fn newest_of(cluster: &RawCluster, stale: bool) -> v1::GetPointRequest {
 #[tests::simulated(second_tier)]
 async fn invariant_r4_writes_are_immediately_visible_on_all_nodes() {
     let fleet = Fleet::start().await;
-    let viewer = fleet.operator(Role::Viewer);
+    let viewer = fleet.user(Role::Viewer);
     let mut cluster = RawCluster::register_at(&fleet, "harbour", 2).await;
     let mut catalogs: Vec<_> =
         NODES.iter().map(|node| viewer.catalog(&fleet.address(*node))).collect();
@@ -42,9 +42,9 @@ async fn invariant_r4_writes_are_immediately_visible_on_all_nodes() {
                 assert!(holders.len() >= 2, "R2: acknowledged by {holders:?} only");
             }
             let request = cluster.commit_request(&lease, cluster.changed(&files));
-            let point = cluster.commit(&at(2), request).await.expect("a commit through any node");
+            let backup = cluster.commit(&at(2), request).await.expect("a commit through any node");
             sequence += 1;
-            assert_eq!(point.sequence, sequence);
+            assert_eq!(backup.sequence, sequence);
             for (node, catalog) in NODES.iter().zip(&mut catalogs) {
                 let read = catalog.get_point(newest_of(&cluster, false)).await.answer();
                 let read = read.unwrap_or_else(|e| panic!("node {node}: {}: {e}", e.code()));
@@ -62,14 +62,14 @@ async fn invariant_r4_writes_are_immediately_visible_on_all_nodes() {
 async fn invariant_r2_acknowledged_write_survives_acknowledging_node() {
     let mut fleet = Fleet::start().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
-    let viewer = fleet.operator(Role::Viewer);
+    let viewer = fleet.user(Role::Viewer);
     for node in NODES {
         let content = [TestFileContent::file("a", format!("through {node}").as_bytes())];
-        let point = cluster.backup(&fleet.address(node), &content).await;
+        let backup = cluster.backup(&fleet.address(node), &content).await;
         fleet.node_mut(node).kill();
         fleet.leader().await;
         for other in Fleet::others(node) {
-            for bundle in bundles_of(&point) {
+            for bundle in bundles_of(&backup) {
                 let read = read_bundle(&viewer, &fleet.address(other), bundle).await;
                 read.unwrap_or_else(|e| panic!("through {other}: {}: {e}", e.code()));
             }
@@ -81,8 +81,8 @@ async fn invariant_r2_acknowledged_write_survives_acknowledging_node() {
 
 /// Asserts how the only surviving node of three responds.
 async fn assert_no_quorum_responses(fleet: &Fleet, cluster: &RawCluster, survivor: u64) {
-    let viewer = fleet.operator(Role::Viewer);
-    let admin = fleet.operator(Role::Admin);
+    let viewer = fleet.user(Role::Viewer);
+    let admin = fleet.user(Role::Admin);
     let address = fleet.address(survivor);
     // Time to find a leader and get its response.
     let bound = LEADER_WAIT_TIMEOUT * 2;
@@ -159,7 +159,8 @@ async fn invariant_r4_without_quorum_only_stale_reads_succeed() {
     assert_no_quorum_responses(&fleet, &cluster, survivor).await;
     fleet.node_mut(leader).resume();
     fleet.node_mut(other).resume();
-    let point = cluster.backup(&fleet.address(survivor), &[TestFileContent::file("a", b"3")]).await;
-    assert_eq!(point.sequence, 3);
+    let backup =
+        cluster.backup(&fleet.address(survivor), &[TestFileContent::file("a", b"3")]).await;
+    assert_eq!(backup.sequence, 3);
     fleet.assert_no_logged_errors(&[]);
 }

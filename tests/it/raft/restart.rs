@@ -12,32 +12,32 @@ use tests::wait::until_true;
 use tests::{Fleet, GrpcResultExt, RawCluster, TestFleetSettings, until};
 
 /// Returns the IDs of all bundles that a backup needs.
-pub(crate) fn bundles_of(point: &v1::Point) -> Vec<BundleId> {
-    assert!(!point.bundles.is_empty(), "a commit answers with the bundles");
+pub(crate) fn bundles_of(backup: &v1::Point) -> Vec<BundleId> {
+    assert!(!backup.bundles.is_empty(), "a commit answers with the bundles");
     let id = |bundle: &v1::BundleInfo| BundleId::from_slice(&bundle.bundle_id).expect("an id");
-    point.bundles.iter().map(id).collect()
+    backup.bundles.iter().map(id).collect()
 }
 
 /// Asserts that every node knows these backups and serves all their bundles intact.
 pub(crate) async fn assert_all_nodes_serve(
     fleet: &Fleet,
     cluster: &RawCluster,
-    points: &[v1::Point],
+    backups: &[v1::Point],
 ) {
-    let viewer = fleet.operator(Role::Viewer);
+    let viewer = fleet.user(Role::Viewer);
     for node in NODES {
         let address = fleet.address(node);
-        for point in points {
+        for backup in backups {
             let request = v1::GetPointRequest {
                 cluster_name: cluster.name.clone(),
-                which: Some(v1::get_point_request::Which::Sequence(point.sequence)),
+                which: Some(v1::get_point_request::Which::Sequence(backup.sequence)),
                 stale: false,
             };
             let found = viewer.catalog(&address).get_point(request).await.answer();
             let found = found.unwrap_or_else(|e| panic!("node {node}: {}: {e}", e.code()));
             let found = found.point.expect("a point");
-            assert_eq!(found.manifest_id, point.manifest_id, "node {node}");
-            for id in bundles_of(point) {
+            assert_eq!(found.manifest_id, backup.manifest_id, "node {node}");
+            for id in bundles_of(backup) {
                 let bytes = read_bundle(&viewer, &address, id).await;
                 let bytes = bytes.unwrap_or_else(|e| panic!("node {node}: {}: {e}", e.code()));
                 assert_eq!(BundleId::of(&bytes), id, "node {node}");
@@ -47,22 +47,22 @@ pub(crate) async fn assert_all_nodes_serve(
 }
 
 async fn two_backups(fleet: &Fleet, cluster: &mut RawCluster) -> Vec<v1::Point> {
-    let mut points = Vec::new();
+    let mut backups = Vec::new();
     for (node, seed) in [(1, 10), (2, 20)] {
         let contents = [
             TestFileContent::file("conf/app.yaml", &noise(300_000, seed)),
             TestFileContent::secret("keys/unseal", &noise(100, seed + 1)),
         ];
-        points.push(cluster.backup(&fleet.address(node), &contents).await);
+        backups.push(cluster.backup(&fleet.address(node), &contents).await);
     }
-    points
+    backups
 }
 
 #[tests::simulated(second_tier)]
 async fn restart_of_any_nodes_loses_no_acknowledged_data() {
     let mut fleet = Fleet::start().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
-    let mut points = two_backups(&fleet, &mut cluster).await;
+    let mut backups = two_backups(&fleet, &mut cluster).await;
 
     // Restart the nodes one at a time, gracefully or by killing them.
     for node in NODES {
@@ -73,26 +73,26 @@ async fn restart_of_any_nodes_loses_no_acknowledged_data() {
         }
         let other = fleet.address(Fleet::others(node)[0]);
         let content = [TestFileContent::file("a", format!("without {node}").as_bytes())];
-        points.push(cluster.backup(&other, &content).await);
+        backups.push(cluster.backup(&other, &content).await);
         fleet.start_node(node).await;
         fleet.caught_up(node).await;
     }
-    assert_all_nodes_serve(&fleet, &cluster, &points).await;
+    assert_all_nodes_serve(&fleet, &cluster, &backups).await;
 
     // Stop all nodes gracefully.
     fleet.stop_all().await;
     fleet.start_and_wait().await;
-    assert_all_nodes_serve(&fleet, &cluster, &points).await;
+    assert_all_nodes_serve(&fleet, &cluster, &backups).await;
 
     // Kill all nodes right after an acknowledgment, as in a power failure.
-    points.push(
+    backups.push(
         cluster.backup(&fleet.address(3), &[TestFileContent::file("a", b"last words")]).await,
     );
     for node in NODES {
         fleet.node_mut(node).kill();
     }
     fleet.start_and_wait().await;
-    assert_all_nodes_serve(&fleet, &cluster, &points).await;
+    assert_all_nodes_serve(&fleet, &cluster, &backups).await;
 
     // The cluster's sequence numbers continue.
     let next = cluster.backup(&fleet.address(1), &[TestFileContent::file("a", b"and on")]).await;
@@ -166,14 +166,14 @@ async fn restart_after_downtime_installs_snapshot_and_repairs_bundles() {
     };
     let mut fleet = Fleet::start_with(settings).await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
-    let mut points =
+    let mut backups =
         vec![cluster.backup(&fleet.address(1), &[TestFileContent::file("a", b"before")]).await];
     fleet.caught_up(3).await;
     assert!(fleet.node_mut(3).stop().await.success());
 
     for round in 0..20_u64 {
         let content = [TestFileContent::file("a", &noise(20_000, round))];
-        points.push(cluster.backup(&fleet.address(1 + round % 2), &content).await);
+        backups.push(cluster.backup(&fleet.address(1 + round % 2), &content).await);
     }
     // The other nodes have purged the log entries that node 3 needs.
     let snapshots = fleet.node(1).data().join("snapshots");
@@ -190,10 +190,10 @@ async fn restart_after_downtime_installs_snapshot_and_repairs_bundles() {
         status.nodes.iter().all(|node| node.missing_bundles == 0)
     })
     .await;
-    for bundle in points.iter().flat_map(bundles_of) {
+    for bundle in backups.iter().flat_map(bundles_of) {
         assert!(fleet.node(3).bundle_path(bundle).is_file(), "{bundle} was not repaired");
     }
     // Node 3 now serves everything from its own disk.
-    assert_all_nodes_serve(&fleet, &cluster, &points).await;
+    assert_all_nodes_serve(&fleet, &cluster, &backups).await;
     fleet.assert_no_logged_errors(&[]);
 }

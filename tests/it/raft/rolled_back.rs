@@ -79,7 +79,7 @@ async fn invariant_r5_runbook_recovers_the_newer_backups() {
     let config = fleet.node(1).config();
     let config = config.to_str().expect("test paths are UTF-8");
     let recover = ["coordinator", "recover", "--force-single", "--config", config];
-    let refused = Cli::without_operator().run(&recover).await;
+    let refused = Cli::without_user().run(&recover).await;
     refused.assert_refused("the others run", Code::Conflict, &["diverged"]);
 
     // The runbook can only stop coordinators that its `systemctl` has started. Its later blocks are
@@ -129,6 +129,6 @@ async fn invariant_r5_leader_snapshot_does_not_replace_newer_state() {
 
     let (data, out) = (fleet.node(1).data(), fleet.scratch("exported"));
     let [data, to] = [data, &out].map(|path| path.to_str().expect("test paths are UTF-8"));
-    Cli::without_operator().json(&["backup", "export", "--offline", data, "--out", to]).await;
+    Cli::without_user().json(&["backup", "export", "--offline", data, "--out", to]).await;
     assert!(out.join("harbour-6.srx").is_file());
 }

@@ -105,11 +105,11 @@ async fn invariant_t1_jump_freezes_lease_expiry_until_confirmed() {
 
     // Only an admin can confirm the time. Log time then resumes from the median, and the lease's
     // TTL restarts.
-    let operator = fleet.operator(Role::Operator);
+    let operator = fleet.user(Role::Operator);
     let request = v1::ConfirmTimeRequest { write_id: Some(operator.write_id()) };
     let refused = operator.fleet(&address).confirm_time(request).await.answer();
     assert_refused("an operator", refused, Code::PermissionDenied, &["admin"]);
-    let admin = fleet.operator(Role::Admin);
+    let admin = fleet.user(Role::Admin);
     let request = v1::ConfirmTimeRequest { write_id: Some(admin.write_id()) };
     let confirmed = admin.fleet(&address).confirm_time(request).await.answer().expect("confirmed");
     assert!(confirmed.was_frozen);
@@ -129,7 +129,7 @@ async fn confirming_the_time_clears_a_finding_raised_concurrently() {
     let settings = TestFleetSettings { has_slow_elections: true, ..Default::default() };
     let mut fleet = Fleet::start_with(settings).await;
     fleet.make_leader(1).await;
-    let admin = fleet.operator(Role::Admin);
+    let admin = fleet.user(Role::Admin);
     let mut client = admin.fleet(&fleet.address(1));
     for node in tests::fleet::NODES {
         fleet.node_mut(node).set_clock_offset(HOUR);
@@ -173,7 +173,7 @@ async fn invariant_t1_downtime_over_one_day_freezes_time() {
 
     // Clocks that move backward do not count as a jump. Log time stops advancing and a finding
     // reports it.
-    let admin = fleet.operator(Role::Admin);
+    let admin = fleet.user(Role::Admin);
     let request = v1::ConfirmTimeRequest { write_id: Some(admin.write_id()) };
     let mut client = admin.fleet(&fleet.address(3));
     assert!(client.confirm_time(request).await.answer().expect("confirmed").was_frozen);
@@ -239,7 +239,7 @@ async fn invariant_t1_snapshot_schedule_and_pruning_follow_log_time() {
     }
     fleet.status_when("time is frozen", |s| has_active_finding(s, "clock-jumped", 0)).await;
     until("none goes any more", async || (saved() > 4).then_some(())).await;
-    let admin = fleet.operator(Role::Admin);
+    let admin = fleet.user(Role::Admin);
     let request = v1::ConfirmTimeRequest { write_id: Some(admin.write_id()) };
     let mut client = admin.fleet(&fleet.address(1));
     assert!(client.confirm_time(request).await.answer().expect("confirmed").was_frozen);

@@ -87,8 +87,7 @@ impl ManualAgent {
     async fn backup(&self) -> u64 {
         let config = self.directory.join("agent.toml");
         let done = until("the agent takes a backup", async || {
-            let done =
-                Cli::without_operator().run(&["backup", "now", "--config", text(&config)]).await;
+            let done = Cli::without_user().run(&["backup", "now", "--config", text(&config)]).await;
             let is_busy = done.exit != 0 && done.error().0 == "BUSY";
             (!is_busy).then_some(done)
         })
@@ -173,10 +172,10 @@ async fn operations_all_lost_runbook_works() {
     let first_new = agent.backup().await;
     assert!(first_new > 1_000_000 && first_new % 1_000_000 == 1, "{first_new}");
     let out = fleet.directory().join("restored");
-    let operator = Runbook::coordinator_of(&hosts[0]).join("operator");
+    let user_dir = Runbook::coordinator_of(&hosts[0]).join("operator");
     let arguments = [
         "--operator-dir",
-        text(&operator),
+        text(&user_dir),
         "restore",
         "--point",
         "harbour@1",
@@ -185,7 +184,7 @@ async fn operations_all_lost_runbook_works() {
         "--recovery-key",
         text(&key),
     ];
-    Cli::without_operator().run(&arguments).await.success().json();
+    Cli::without_user().run(&arguments).await.success().json();
     assert_same(&first, &Tree::read(&out));
 
     // The old fleet returns. It is listed first in both the agent's and a user's configuration.
@@ -194,10 +193,10 @@ async fn operations_all_lost_runbook_works() {
     drop(agent.process.take());
     agent.start().await;
     assert_eq!(agent.backup().await, first_new + 1);
-    let file = operator.join("operator.toml");
+    let file = user_dir.join("operator.toml");
     let contents = std::fs::read_to_string(&file).expect("read");
     std::fs::write(&file, contents.replace(&addresses[0], fleet.hosts[0].address()))
         .expect("written");
-    let status = ["--operator-dir", text(&operator), "status"];
-    assert_eq!(Cli::without_operator().run(&status).await.success().json()["generation"], 1);
+    let status = ["--operator-dir", text(&user_dir), "status"];
+    assert_eq!(Cli::without_user().run(&status).await.success().json()["generation"], 1);
 }

@@ -13,7 +13,7 @@ use tests::host::released::{self, LEVEL_0_2_0, ReleasedVersion};
 use tests::wait::{until, until_true};
 use tests::{BootstrappedFleet, Cli, CoordinatorHost, S3, text};
 
-use crate::access::enroll::{EnrolledAgent, cluster_token, enroll_operator, loopback};
+use crate::access::enroll::{EnrolledAgent, cluster_token, enroll_user, loopback};
 use crate::bucket::store::is_settled;
 use crate::kubernetes::objects::terminating::paste;
 use crate::retention::pruning::{LAST_TWO, backup_sequences, until_left};
@@ -58,7 +58,7 @@ impl BucketFleet {
     /// Starts a fleet whose only coordinator is initialized and run by a released binary.
     async fn of_release(release: &ReleasedVersion) -> Self {
         let (mut fleet, settings) = Self::prepare(1, "").await;
-        let old = Cli::without_operator().with_program(&release.program);
+        let old = Cli::without_user().with_program(&release.program);
         let directory = text(fleet.hosts[0].directory()).to_owned();
         let init = format!(
             "fleet init --name home --listen {} --dir {directory} --recovery-key {} --settings {}",
@@ -101,14 +101,14 @@ impl BucketFleet {
     async fn protect_cluster(fleet: BootstrappedFleet) -> Self {
         let [bucket, login] = ["bucket", "admin"].map(|name| fleet.directory().join(name));
         std::fs::create_dir(&login).unwrap();
-        for file in files(&fleet.operator()) {
+        for file in files(&fleet.user_dir()) {
             std::fs::copy(&file, login.join(file.file_name().unwrap())).unwrap();
         }
         let mut agent = EnrolledAgent::in_directory(&fleet, "harbour");
         let token = cluster_token(&fleet, &["harbour", "--label", "env=prod"]).await;
         let _ = agent.enroll(&token, &[]).await.success();
         agent.start().await;
-        let this = Self { agent, admin: Cli::with_operator_dir(&login), bucket, fleet };
+        let this = Self { agent, admin: Cli::with_user_dir(&login), bucket, fleet };
         this.back_up("first").await;
         until_true("the catalog has a full record", async || {
             files(&this.bucket.join("catalog")).iter().any(|path| text(path).ends_with("full"))
@@ -204,7 +204,7 @@ impl BucketFleet {
     }
 
     async fn user(&self, name: &str, role: &str) -> Cli {
-        Cli::with_operator_dir(&enroll_operator(&self.fleet, name, role, &[]).await)
+        Cli::with_user_dir(&enroll_user(&self.fleet, name, role, &[]).await)
     }
 
     /// Returns the audit objects whose names end with `suffix`, oldest first.
@@ -345,7 +345,7 @@ async fn damaged_catalog_and_unknown_root_need_consent() {
     let viewer = it.user("carol", "viewer").await;
     it.lose_coordinators();
     it.assert_refused(&viewer, OFF, Code::AlreadyExists, &["--user-dir"]).await;
-    let stranger = Cli::with_operator_dir(&it.fleet.directory().join("laptop"));
+    let stranger = Cli::with_user_dir(&it.fleet.directory().join("laptop"));
     it.assert_refused(&stranger, "--yes", Code::Unauthenticated, &["--ca-fingerprint"]).await;
     let wrong = format!("--ca-fingerprint {}", "0".repeat(64));
     it.assert_refused(&stranger, &wrong, Code::Unauthenticated, &[]).await;
@@ -405,7 +405,7 @@ async fn backup_with_a_late_object_is_recovered_and_heals() {
     let late = Vec::from_iter(bundles(&it).into_iter().filter(|path| !first.contains(path)));
     it.admin.json(&["backup", "hold", &held, "--until", "90d"]).await;
     let config = it.agent.directory.join("agent.toml");
-    Cli::without_operator().json(&["backup", "now", "--full", "--config", text(&config)]).await;
+    Cli::without_user().json(&["backup", "now", "--full", "--config", text(&config)]).await;
     it.lose_coordinators();
     let contents = Vec::from_iter(late.iter().map(|path| std::fs::read(path).unwrap()));
     late.iter().for_each(|path| std::fs::remove_file(path).unwrap());
@@ -537,7 +537,7 @@ async fn neither_fleet_prunes_until_the_new_one_is_resumed() {
     it.back_up("second").await;
     it.back_up("third").await;
     it.agent.process.take().unwrap().kill();
-    let old_admin = Cli::with_operator_dir(&it.fleet.operator());
+    let old_admin = Cli::with_user_dir(&it.fleet.user_dir());
     it.fleet.hosts[0].kill();
 
     // The old host keeps its disk, and becomes the second one.
@@ -584,7 +584,7 @@ async fn audit_log_continues_after_recoveries_and_names_losses() {
     let mut it = BucketFleet::start(1).await;
     it.agent.process.take().unwrap().kill();
     let admin = it.admin.clone();
-    let client = client::Client::connect(it.fleet.operator()).unwrap();
+    let client = client::Client::connect(it.fleet.user_dir()).unwrap();
     // Close two segments.
     for _ in 0..128 {
         futures::future::try_join_all((0..16).map(|_| client.confirm_time())).await.unwrap();
@@ -670,7 +670,7 @@ async fn outage_names_the_bucket_and_recovery_accepts_corrections() {
     agent.start().await;
     // This machine only logs in.
     let token = fleet.json(0, &["user", "add", "ann", "--role", "admin"]).await["token"].take();
-    let admin = Cli::with_operator_dir(&fleet.directory().join("ann"));
+    let admin = Cli::with_user_dir(&fleet.directory().join("ann"));
     let mut it = BucketFleet { agent, admin: admin.clone(), bucket: PathBuf::new(), fleet };
     let backup = it.back_up("first").await;
     admin.json(&["login", token.as_str().unwrap()]).await;

@@ -78,13 +78,13 @@ impl SnapshotFixture {
 }
 
 fn rows(list: &Value) -> Vec<(u64, String)> {
-    let points = list.as_array().or_else(|| list["points"].as_array()).expect("points");
-    points
+    let backups = list.as_array().or_else(|| list["points"].as_array()).expect("points");
+    backups
         .iter()
-        .map(|point| {
-            let absent = point["absent_bundles"].as_u64().expect("a number");
+        .map(|backup| {
+            let absent = backup["absent_bundles"].as_u64().expect("a number");
             let word = if absent > 0 { "absent" } else { "there" };
-            (point["sequence"].as_u64().expect("a number"), word.to_owned())
+            (backup["sequence"].as_u64().expect("a number"), word.to_owned())
         })
         .collect()
 }
@@ -95,7 +95,7 @@ async fn interrupt_restore(fleet: &Fleet, snapshot: &Path) {
     let open = || std::fs::File::open(snapshot).expect("the file");
     let found = snapshot_file::inspect(open()).expect("it is good").summary;
     let address = fleet.address(fleet.leader().await);
-    let admin = fleet.operator(Role::Admin);
+    let admin = fleet.user(Role::Admin);
     let mut client = RestoreClient::new(admin.channel(&address));
     let begin = v1::BeginRestoreRequest {
         write_id: Some(admin.write_id()),
@@ -195,9 +195,9 @@ async fn snapshot_restore_recovers_fleet_and_agents_resume() {
     let second = Tree::read(&before.source);
     for (at, tree) in [("1", &before.first), ("1000001", &second)] {
         let out = before.fleet.scratch("out").join(at);
-        let point = format!("harbour@{at}");
+        let backup = format!("harbour@{at}");
         let arguments =
-            ["restore", "--point", &point, "--to", text(&out), "--recovery-key", text(&key)];
+            ["restore", "--point", &backup, "--to", text(&out), "--recovery-key", text(&key)];
         before.agent.cli.run(&arguments).await.success().json();
         assert_same(tree, &Tree::read(&out));
     }
@@ -278,7 +278,7 @@ async fn snapshot_restore_recovers_missing_bundles_from_old_disks() {
     let saved = before.agent.cli.json(&["snapshot", "save", file, "--include-bundles"]).await;
     assert_eq!((&saved["verdict"], &saved["absent_bundles"]), (&"good".into(), &gone));
     assert!(saved["bundles"].as_u64() > Some(0), "{saved}");
-    let inspecting = Cli::without_operator().table_command(&["snapshot", "inspect", file]);
+    let inspecting = Cli::without_user().table_command(&["snapshot", "inspect", file]);
     let shown = Cli::finish(inspecting).await.success().stdout;
     let message = format!("intact, but missing {gone} bundle");
     assert!(shown.contains(&message), "{message} in {shown}");
@@ -409,11 +409,11 @@ async fn snapshot_restore_decrypts_ca_first() {
     let fleet = Fleet::prepare(TestFleetSettings::default());
     let file = fleet.scratch("snapshots").join("bad.snapshot");
     std::fs::write(&file, with_a_damaged_authority(&fleet)).expect("written");
-    let alone = Cli::without_operator().json(&["snapshot", "inspect", text(&file)]).await;
+    let alone = Cli::without_user().json(&["snapshot", "inspect", text(&file)]).await;
     assert_eq!(alone["verdict"], "good");
     let key = fleet.recovery_files();
     let arguments = ["snapshot", "restore", text(&file), "--recovery-key", text(&key)];
-    let admin = fleet.operator(Role::Admin);
+    let admin = fleet.user(Role::Admin);
     let admin = Cli::for_fleet(&fleet.scratch("admin"), &fleet.addresses(), admin.files());
     let refused = admin.run(&arguments).await;
     let parts = ["CA"];

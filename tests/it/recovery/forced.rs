@@ -37,17 +37,17 @@ async fn recover_from_one_node_excludes_the_lost_nodes() {
     let config = fleet.node(1).config();
     let force = ["coordinator", "recover", "--force-single", "--config", text(&config)];
     let sure = [&force[..], &["--yes-i-lost-the-others", "coordinator-1"]].concat();
-    let refused = Cli::without_operator().run(&sure).await;
+    let refused = Cli::without_user().run(&sure).await;
     refused.assert_refused("a running node", Code::Busy, &[]);
     fleet.node_mut(1).stop().await;
-    let refused = Cli::without_operator().run(&sure).await;
+    let refused = Cli::without_user().run(&sure).await;
     refused.assert_refused("an unneeded recovery", Code::Conflict, &["strongroom status"]);
 
     for id in [2, 3] {
         fleet.node_mut(id).kill();
     }
     // Their disks are kept, because they are restarted later.
-    let refused = Cli::without_operator().run(&force).await;
+    let refused = Cli::without_user().run(&force).await;
     refused.assert_refused("nobody typed the name", Code::Conflict, &["\"\""]);
     let mut page = Runbook::open(&fleet, "majority-lost.md", &[fleet.address(1)]);
     page.start(fleet.node(1)).await;
@@ -81,7 +81,7 @@ async fn recover_from_one_node_excludes_the_lost_nodes() {
 
     // This fleet uses certificates from an external CA.
     let seeds = [fleet.address(1)];
-    let admin = fleet.operator(Role::Admin);
+    let admin = fleet.user(Role::Admin);
     let admin = Cli::for_fleet(&fleet.scratch("admin"), &seeds, admin.files());
     for id in [101, 102] {
         fleet.prepare_node(id, &seeds);
@@ -118,7 +118,7 @@ async fn recover_makes_paused_nodes_exit_soon_after_resuming() {
     let config = fleet.node(1).config();
     let sure = ["coordinator", "recover", "--force-single", "--config", text(&config)];
     let sure = [&sure[..], &["--yes-i-lost-the-others", "coordinator-1"]].concat();
-    assert_eq!(Cli::without_operator().json(&sure).await["recovered"], true);
+    assert_eq!(Cli::without_user().json(&sure).await["recovered"], true);
     fleet.start_node(1).await;
     for id in [2, 3] {
         fleet.node_mut(id).resume();
@@ -164,11 +164,11 @@ async fn recover_reports_lost_bundles_and_backups() {
     let config = fleet.node(1).config();
     let sure = ["coordinator", "recover", "--force-single", "--config", text(&config)];
     let sure = [&sure[..], &["--yes-i-lost-the-others", "coordinator-1"]].concat();
-    let answer = Cli::without_operator().json(&sure).await;
+    let answer = Cli::without_user().json(&sure).await;
     assert_eq!(answer["removed"], serde_json::json!([2, 3]), "{answer}");
     assert_eq!((&answer["lost_bundles"], &answer["lost_points"]), (&2.into(), &2.into()));
     // A second recovery does nothing.
-    let again = Cli::without_operator().json(&sure).await;
+    let again = Cli::without_user().json(&sure).await;
     assert_eq!(again["recovered"], false, "{again}");
 
     fleet.start_node(1).await;
@@ -177,7 +177,7 @@ async fn recover_reports_lost_bundles_and_backups() {
     let finding = finding.expect("the finding stands");
     assert!(finding.message.contains("2 of 3 backups"), "{}", finding.message);
     let cluster = status.clusters.iter().find(|c| c.points == 2).expect("harbour");
-    let sequence = |point: &Option<v1::Point>| point.as_ref().map(|point| point.sequence);
+    let sequence = |backup: &Option<v1::Point>| backup.as_ref().map(|backup| backup.sequence);
     assert_eq!((sequence(&cluster.newest), sequence(&cluster.newest_proved)), (Some(2), Some(1)));
     let listed = fleet.admin_cli().json(&["backup", "list", "--cluster", "harbour"]).await;
     assert_eq!(

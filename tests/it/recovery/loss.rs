@@ -62,7 +62,7 @@ async fn start_enrolled_agent(fleet: &BootstrappedFleet, source: &Path) -> Runni
     let made = fleet.json(0, &["cluster", "enroll", "harbour"]).await;
     let token = made["token"].as_str().expect("a token");
     let directory = fleet.directory().join("agent");
-    Cli::without_operator()
+    Cli::without_user()
         .run(&["agent", "enroll", token, "--dir", text(&directory)])
         .await
         .success()
@@ -104,8 +104,8 @@ async fn operations_fleet_is_restored_from_the_bucket_alone() {
     drop(agent);
     fleet.hosts[0].kill();
     // The admin's login is on a workstation.
-    let operator = fleet.directory().join("workstation");
-    std::fs::rename(fleet.operator(), &operator).expect("moved");
+    let user_dir = fleet.directory().join("workstation");
+    std::fs::rename(fleet.user_dir(), &user_dir).expect("moved");
     std::fs::remove_dir_all(fleet.hosts[0].directory()).expect("the host is gone");
 
     let mut page = Runbook::for_new_hosts(&fleet.directory().join("runbook"), "bucket-left.md");
@@ -113,7 +113,7 @@ async fn operations_fleet_is_restored_from_the_bucket_alone() {
     let (address, [one, two, three]) = (port.address(), shares(&fleet));
     let (url, credentials) = (s3.url("bundles"), s3.variables());
     let mut variables = vec![
-        ("STRONGROOM_USER_DIR", text(&operator)),
+        ("STRONGROOM_USER_DIR", text(&user_dir)),
         ("BUCKET_URL", url.as_str()),
         ("FLAGS", "--old-fleet-is-off"),
         ("SHARE_1", text(&one)),
@@ -136,7 +136,7 @@ async fn operations_fleet_is_restored_from_the_bucket_alone() {
     let backups = page.run_in(&host, &variables).await;
     assert!(backups.contains("harbour@2"), "{backups}");
     page.finish();
-    let cli = Cli::with_operator_dir(&operator);
+    let cli = Cli::with_user_dir(&user_dir);
     let findings = cli.json(&["finding", "list"]).await;
     let kinds = findings.as_array().expect("a list").iter().map(|finding| &finding["kind"]);
     let is_left = |kind: &&Value| **kind == "restored" || **kind == "access-unreviewed";
@@ -145,10 +145,10 @@ async fn operations_fleet_is_restored_from_the_bucket_alone() {
     assert!(status["home"] == "bucket" && status["in_bucket"] == status["bundles"], "{status}");
 
     let out = fleet.directory().join("restored");
-    let arguments = ["--operator-dir", text(&operator), "restore", "--cluster", "harbour"];
+    let arguments = ["--operator-dir", text(&user_dir), "restore", "--cluster", "harbour"];
     let key = fleet.directory().join("keys/recovery.key");
     let to = ["--to", text(&out), "--recovery-key", text(&key)];
-    Cli::without_operator().run(&[&arguments[..], &to].concat()).await.success().json();
+    Cli::without_user().run(&[&arguments[..], &to].concat()).await.success().json();
     assert_same(&expected, &Tree::read(&out));
 }
 
@@ -192,12 +192,12 @@ async fn operations_both_histories_are_recovered_after_a_total_rollback() {
     let mut page = Runbook::for_new_hosts(&root.join("runbook"), "disks-rolled-back.md");
     // The first blocks are for a rollback of some disks.
     page.split(4);
-    let (host, operator) = (root.join("host"), fleet.operator());
+    let (host, user_dir) = (root.join("host"), fleet.user_dir());
     Runbook::link_coordinator_dir(&host, fleet.hosts[0].directory());
     let (snapshot, old) = (root.join("saved.snapshot"), root.join("old"));
     let (address, [one, two, three]) = (fleet.hosts[0].address().to_owned(), shares(&fleet));
     let variables = [
-        ("STRONGROOM_USER_DIR", text(&operator)),
+        ("STRONGROOM_USER_DIR", text(&user_dir)),
         ("SNAPSHOT", text(&snapshot)),
         ("OLD", text(&old)),
         ("SHARE_1", text(&one)),
@@ -215,7 +215,7 @@ async fn operations_both_histories_are_recovered_after_a_total_rollback() {
     page.finish();
 
     assert_eq!(agent.backup().await["sequence"], 1_000_001);
-    let cli = Cli::with_operator_dir(&Runbook::coordinator_of(&host).join("operator"));
+    let cli = Cli::with_user_dir(&Runbook::coordinator_of(&host).join("operator"));
     let key = root.join("keys/recovery.key");
     for (number, tree) in [1, 4, 5, 6].into_iter().zip(&trees) {
         let (id, out) = (format!("harbour@{number}"), root.join(format!("restored-{number}")));
@@ -244,13 +244,13 @@ async fn operations_fleet_recovers_from_disk_and_quorum_loss() {
     let agent = start_enrolled_agent(&fleet, &source).await;
     assert_eq!(agent.backup().await["sequence"], 1);
 
-    let operator = fleet.operator();
+    let user_dir = fleet.user_dir();
     let ports = [Port::reserve(), Port::reserve(), Port::reserve()];
     let addresses = ports.each_ref().map(Port::address);
     let joins = async |page: &mut Runbook, name: &str, address: &str| {
         let host = root.join(name);
         let variables =
-            [("STRONGROOM_USER_DIR", text(&operator)), ("NEW", name), ("ADDRESS", address)];
+            [("STRONGROOM_USER_DIR", text(&user_dir)), ("NEW", name), ("ADDRESS", address)];
         let token = token_in(&page.run_in(&host, &variables).await);
         page.run_in(&host, &[&variables[..], &[("TOKEN", &*token)]].concat()).await;
         page.run_in(&host, &variables).await;
@@ -263,7 +263,7 @@ async fn operations_fleet_recovers_from_disk_and_quorum_loss() {
     std::fs::remove_dir_all(fleet.hosts[2].directory()).expect("the disk is lost");
     let mut page = Runbook::for_new_hosts(&root.join("one-disk"), "one-disk-lost.md");
     let lost = fleet.hosts[2].name().to_owned();
-    let variables = [("STRONGROOM_USER_DIR", text(&operator)), ("LOST", &*lost)];
+    let variables = [("STRONGROOM_USER_DIR", text(&user_dir)), ("LOST", &*lost)];
     page.run_in(&root.join("desk"), &variables).await;
     joins(&mut page, "four", &addresses[0]).await;
     let seen = page.run_in(&root.join("desk"), &variables).await;
@@ -278,7 +278,7 @@ async fn operations_fleet_recovers_from_disk_and_quorum_loss() {
     let (left, name) = (root.join("left"), fleet.hosts[0].name().to_owned());
     Runbook::link_coordinator_dir(&left, fleet.hosts[0].directory());
     let mut page = Runbook::for_new_hosts(&root.join("majority"), "majority-lost.md");
-    let variables = [("STRONGROOM_USER_DIR", text(&operator)), ("NODE", &*name)];
+    let variables = [("STRONGROOM_USER_DIR", text(&user_dir)), ("NODE", &*name)];
     page.run_in(&left, &variables).await;
     let output = page.run_in(&left, &variables).await;
     assert!(output.contains("recovered-by-force") && output.contains("harbour@2"), "{output}");
@@ -317,9 +317,9 @@ async fn operations_lost_cluster_is_restored_and_resumes_backups() {
     let at = |name: &str| fleet.directory().join(name);
     let [export, target, keys, agent_dir] =
         ["harbour-2.srx", "target", "cluster-keys", "new-agent"].map(at);
-    let (operator, [one, two, three]) = (fleet.operator(), shares(&fleet));
+    let (user_dir, [one, two, three]) = (fleet.user_dir(), shares(&fleet));
     let variables = [
-        ("STRONGROOM_USER_DIR", text(&operator)),
+        ("STRONGROOM_USER_DIR", text(&user_dir)),
         ("CLUSTER", "harbour"),
         ("POINT", "harbour@2"),
         ("EXPORT", text(&export)),
@@ -402,9 +402,9 @@ async fn operations_export_and_shares_suffice_for_recovery() {
 #[tests::second_tier]
 async fn operations_shares_recover_lost_admin_access() {
     let fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
-    let stranger = fleet.certify("viewer", Who::Operator { name: "v".into(), role: Role::Viewer });
+    let stranger = fleet.certify("viewer", Who::User { name: "v".into(), role: Role::Viewer });
     let lost = fleet.directory().join("stolen");
-    std::fs::rename(fleet.operator(), &lost).expect("it is lost, and somebody finds it");
+    std::fs::rename(fleet.user_dir(), &lost).expect("it is lost, and somebody finds it");
     let host = fleet.directory().join("host");
     Runbook::link_coordinator_dir(&host, fleet.hosts[0].directory());
     let config = fleet.hosts[0].directory().join("coordinator.toml");
@@ -412,11 +412,11 @@ async fn operations_shares_recover_lost_admin_access() {
 
     // A coordinator's files with the shares of another recovery key are rejected.
     let keys = fleet.directory().join("other-keys");
-    let _ = Cli::without_operator().run(&["key", "init", "--out", text(&keys)]).await.success();
+    let _ = Cli::without_user().run(&["key", "init", "--out", text(&keys)]).await.success();
     let mut arguments = vec!["operator", "recover", "--config", text(&config), "--dir", text(&new)];
     let others = [1, 2, 3].map(|number| keys.join(format!("share-{number}-of-5.txt")));
     arguments.extend(others.iter().flat_map(|share| ["--share", text(share)]));
-    let refused = Cli::without_operator().run(&arguments).await;
+    let refused = Cli::without_user().run(&arguments).await;
     refused.assert_refused("another key", Code::WrongKey, &["fleet's recovery key"]);
     // The correct shares are also rejected without a coordinator's certificate.
     let text_of = std::fs::read_to_string(&config).expect("readable");
@@ -428,7 +428,7 @@ async fn operations_shares_recover_lost_admin_access() {
     let [a, b, c] = [&one, &two, &three].map(|share| text(share));
     let right = ["--share", a, "--share", b, "--share", c, "--dir", text(&new)];
     let as_viewer = [&["operator", "recover", "--config", text(&other)], &right[..]].concat();
-    let refused = Cli::without_operator().run(&as_viewer).await;
+    let refused = Cli::without_user().run(&as_viewer).await;
     refused.assert_refused(
         "no coordinator",
         Code::PermissionDenied,
@@ -452,7 +452,7 @@ async fn operations_shares_recover_lost_admin_access() {
 
     let by = |directory: &Path, more: &[&str]| {
         let arguments = [&["--operator-dir", text(directory)], more].concat();
-        Cli::finish(Cli::without_operator().command(&arguments))
+        Cli::finish(Cli::without_user().command(&arguments))
     };
     let audit = by(&new, &["audit", "list", "--act", "recover-admin"]).await.success().json();
     assert_eq!(

@@ -50,7 +50,7 @@ async fn operations_node_moves_without_failed_writes() {
     let (port, address) = new_port();
     page.run_on(fleet.node(leader), &[("ADDRESS", &address)]).await;
     fleet.node_mut(leader).set_port(port);
-    let admin = fleet.operator(Role::Admin);
+    let admin = fleet.user(Role::Admin);
     fleet.wait_until_serving(&admin, leader).await;
     page.run(&[]).await;
     page.finish();
@@ -140,7 +140,7 @@ async fn operations_filling_disk_is_forecast_and_replaced() {
     std::os::unix::fs::symlink(&larger, &data).expect("a link");
     std::fs::remove_file(larger.join("SPACE")).expect("it was copied with the rest");
     page.run_on(fleet.node(1), &[]).await;
-    fleet.wait_until_serving(&fleet.operator(Role::Admin), 1).await;
+    fleet.wait_until_serving(&fleet.user(Role::Admin), 1).await;
     until_true("it is over", async || output(&fleet).await.is_empty()).await;
     let output = page.run(&[]).await;
     assert!(output.contains("coordinator-1"), "{output}");
@@ -151,7 +151,7 @@ async fn operations_filling_disk_is_forecast_and_replaced() {
 async fn operations_all_coordinators_move_to_new_addresses() {
     let mut fleet = Fleet::start().await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
-    let point =
+    let backup =
         harbour.backup(&fleet.address(1), &[TestFileContent::file("a", &noise(100_000, 7))]).await;
     let old = fleet.addresses();
     fleet.stop_all().await;
@@ -163,8 +163,8 @@ async fn operations_all_coordinators_move_to_new_addresses() {
     let moves = fleet.scratch("moves").join("moves.sed");
     let lines = old.iter().zip(&ports).map(|(old, (_, new))| format!("s/{old}/{new}/\n"));
     std::fs::write(&moves, lines.collect::<String>()).expect("made");
-    let operator: PathBuf = page.operator_file();
-    let common = vec![("MOVES", text(&moves)), ("OPERATOR", text(&operator))];
+    let user_file: PathBuf = page.user_file();
+    let common = vec![("MOVES", text(&moves)), ("OPERATOR", text(&user_file))];
     for _ in 0..3 {
         let rows = tests::fleet::NODES.map(|id| (fleet.node(id), common.clone()));
         page.run_each(&rows).await;
@@ -190,8 +190,8 @@ async fn operations_all_coordinators_move_to_new_addresses() {
     })
     .await;
     harbour.backup(&fleet.address(3), &[TestFileContent::file("b", b"and on")]).await;
-    let viewer = fleet.operator(Role::Viewer);
-    for id in bundles_of(&point) {
+    let viewer = fleet.user(Role::Viewer);
+    for id in bundles_of(&backup) {
         let bytes = tests::protocol::raw_cluster::read_bundle(&viewer, &fleet.address(2), id).await;
         assert_eq!(BundleId::of(&bytes.expect("it is served")), id);
     }

@@ -27,7 +27,7 @@ pub(super) fn make_source(source: &Path) {
 async fn export(data: &Path, more: &[&str]) -> tests::cli::CliOutput {
     let mut arguments = vec!["backup", "export", "--offline", text(data)];
     arguments.extend(more);
-    Cli::without_operator().run(&arguments).await
+    Cli::without_user().run(&arguments).await
 }
 
 fn names(list: &Value) -> Vec<String> {
@@ -97,13 +97,13 @@ async fn invariant_a1_offline_export_reads_unsynced_bundles_from_log() {
         which: Some(v1::get_point_request::Which::Sequence(1)),
         stale: false,
     };
-    let mut catalog = fleet.operator(Role::Viewer).catalog(&fleet.address(1));
-    let point = catalog.get_point(request).await.answer().expect("a read").point.expect("a point");
+    let mut catalog = fleet.user(Role::Viewer).catalog(&fleet.address(1));
+    let backup = catalog.get_point(request).await.answer().expect("a read").point.expect("a point");
     fleet.caught_up(2).await;
     fleet.stop_all().await;
     let node = fleet.node(2);
     // After a power failure, a file that was written but not synced may be missing or empty.
-    for (number, id) in bundles_of(&point).into_iter().enumerate() {
+    for (number, id) in bundles_of(&backup).into_iter().enumerate() {
         match number % 2 {
             0 => std::fs::remove_file(node.bundle_path(id)).expect("a file of the bundle's"),
             _ => std::fs::write(node.bundle_path(id), b"").expect("a file of the bundle's"),
@@ -126,9 +126,9 @@ async fn invariant_a1_offline_export_reports_missing_bundles() {
     let third = harbour.backup(&address, &[TestFileContent::file("c", &noise(50_000, 3))]).await;
     quay.backup(&address, &[TestFileContent::file("q", b"quay")]).await;
     fleet.stop_all().await;
-    let own = |point: &v1::Point, older: &v1::Point| -> Vec<BundleId> {
+    let own = |backup: &v1::Point, older: &v1::Point| -> Vec<BundleId> {
         let before = bundles_of(older);
-        bundles_of(point).into_iter().filter(|id| !before.contains(id)).collect()
+        bundles_of(backup).into_iter().filter(|id| !before.contains(id)).collect()
     };
     let node = fleet.node(1);
     let missing = own(&third, &second)[0];
@@ -182,7 +182,7 @@ async fn invariant_a1_offline_export_skips_and_reports_damaged_log() {
     };
     let mut fleet = Fleet::start_with(settings).await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
-    let mut points = 0;
+    let mut backups = 0;
     // Returns the last log index that a Raft snapshot of node 1 covers, according to the file
     // names.
     let covered = |fleet: &Fleet| {
@@ -196,11 +196,11 @@ async fn invariant_a1_offline_export_skips_and_reports_damaged_log() {
     };
     let mut first = None;
     until("a snapshot of node 1 covers a point", async || {
-        points += 1;
-        let contents = [TestFileContent::file("a", &noise(2_000, points))];
-        let point = harbour.backup(&fleet.address(1), &contents).await;
-        let first = *first.get_or_insert(point.log_index);
-        (points > 3 && covered(&fleet) >= first).then_some(())
+        backups += 1;
+        let contents = [TestFileContent::file("a", &noise(2_000, backups))];
+        let backup = harbour.backup(&fleet.address(1), &contents).await;
+        let first = *first.get_or_insert(backup.log_index);
+        (backups > 3 && covered(&fleet) >= first).then_some(())
     })
     .await;
     fleet.stop_all().await;
@@ -227,6 +227,6 @@ async fn invariant_a1_offline_export_skips_and_reports_damaged_log() {
     let config = fleet.node(1).config();
     let sure = ["coordinator", "recover", "--force-single", "--config", text(&config)];
     let sure = [&sure[..], &["--yes-i-lost-the-others", "coordinator-1"]].concat();
-    let refused = Cli::without_operator().run(&sure).await;
+    let refused = Cli::without_user().run(&sure).await;
     refused.assert_refused("a damaged directory", Code::Damaged, &["backup export --data-dir"]);
 }

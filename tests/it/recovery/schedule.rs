@@ -81,11 +81,12 @@ async fn schedule_saves_to_directory_and_prunes_only_own_files() {
     let leftover = directory.path().join(leftover);
     std::fs::write(&leftover, "of a leader that died").expect("write");
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
-    let point =
+    let backup =
         harbour.backup(&fleet.address(1), &[TestFileContent::file("a", &noise(50_000, 1))]).await;
-    let row =
-        wait_for_good_snapshot(&fleet, "one with the point", |row| row.log_index > point.log_index)
-            .await;
+    let row = wait_for_good_snapshot(&fleet, "one with the point", |row| {
+        row.log_index > backup.log_index
+    })
+    .await;
     // The snapshot may already have been pruned, or be pruned at any moment.
     let kept = tempfile::tempdir().expect("a directory");
     let path = kept.path().join(&row.name);
@@ -148,7 +149,7 @@ async fn schedule_saves_when_all_streams_are_busy() {
     let contents = [1, 2].map(|n| TestFileContent::file(&format!("file-{n}"), &noise(12 << 20, n)));
     harbour.backup(&fleet.address(1), &contents).await;
     let leader = fleet.address(fleet.leader().await);
-    let operator = fleet.operator(Role::Operator);
+    let operator = fleet.user(Role::Operator);
     let request = v1::SaveSnapshotRequest {
         include_bundles: true,
         from_leader: false,

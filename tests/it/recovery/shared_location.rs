@@ -43,7 +43,7 @@ async fn fetch(location: &Path) -> CliOutput {
     let directory = tempfile::tempdir().unwrap();
     let [config, out] = ["snapshots.toml", "out"].map(|name| directory.path().join(name));
     std::fs::write(&config, section(location, 1)).unwrap();
-    Cli::without_operator().run(&["snapshot", "fetch", text(&out), "--config", text(&config)]).await
+    Cli::without_user().run(&["snapshot", "fetch", text(&out), "--config", text(&config)]).await
 }
 
 /// Runs a fleet with one cluster until it has several snapshots, and then loses its disk.

@@ -30,7 +30,7 @@ async fn start_fleet_with_data() -> (Fleet, RawCluster) {
 }
 
 fn cli_at(fleet: &Fleet, name: &str, addresses: &[String]) -> Cli {
-    let operator = fleet.operator(Role::Operator);
+    let operator = fleet.user(Role::Operator);
     Cli::for_fleet(&fleet.scratch(name), addresses, operator.files())
 }
 
@@ -77,13 +77,13 @@ async fn snapshot_saves_through_any_node_and_inspects_offline() {
     let refused = cli.run(&["snapshot", "save", &out("b.snapshot")]).await;
     refused.assert_refused("an existing file", Code::AlreadyExists, &["b.snapshot"]);
     // Viewers cannot save a snapshot, because it contains the entire state.
-    let viewer = fleet.operator(Role::Viewer);
+    let viewer = fleet.user(Role::Viewer);
     let viewer = Cli::for_fleet(&fleet.scratch("viewer"), &fleet.addresses(), viewer.files());
     let refused = viewer.run(&["snapshot", "save", &out("c.snapshot")]).await;
     refused.assert_refused("a viewer", Code::PermissionDenied, &["role operator"]);
 
     fleet.stop_all().await;
-    let alone = Cli::without_operator();
+    let alone = Cli::without_user();
     let seen = alone.json(&["snapshot", "inspect", &out("a.snapshot")]).await;
     assert_eq!(seen["sums_sha256"], saved["sums_sha256"]);
     // A flipped bit and truncation are both detected.
@@ -135,7 +135,7 @@ async fn save_while(
     happens(fleet, leader).await;
     let done = saving.await.expect("it ends").success();
     assert!(done.stderr.contains("retrying"), "{done:?}");
-    let seen = Cli::without_operator().json(&["snapshot", "inspect", &shown]).await;
+    let seen = Cli::without_user().json(&["snapshot", "inspect", &shown]).await;
     assert_eq!(seen["verdict"], "good");
     let digest = seen["state_sha256"].as_str().expect("a digest");
     assert!(done.stdout.contains(digest), "{done:?}");
@@ -149,7 +149,7 @@ async fn invariant_s1_paused_leader_cannot_finish_snapshot() {
         fleet.node_mut(leader).pause();
         // The others elect a new leader, and the old one resumes with the stream still open.
         let others = Fleet::others(leader);
-        let viewer = fleet.operator(Role::Viewer);
+        let viewer = fleet.user(Role::Viewer);
         until_true("another leads", async || {
             let mut client = viewer.fleet(&fleet.address(others[0]));
             let request = proto::v1::GetStatusRequest { stale: true, brief: false };
@@ -184,7 +184,7 @@ async fn invariant_s1_new_leader_applies_acknowledged_entries_first() {
     // Node 2 appends the next entries to its log but does not apply them.
     inside.brake(2).set(true);
     RawCluster::register(&inside.fleet, "late").await;
-    let admin = inside.fleet.operator(Role::Admin);
+    let admin = inside.fleet.user(Role::Admin);
     let mut client = admin.fleet(&inside.fleet.address(1));
     client
         .transfer_leader(v1::TransferLeaderRequest { node_id: 2, ..Default::default() })
@@ -224,7 +224,7 @@ async fn invariant_b2_bundles_stay_while_a_snapshot_reads_them() {
     let agent = Agent::enroll(&fleet, "harbour", &source, &[]).await;
     assert_eq!(agent.backup().await, 1);
     let leader = fleet.leader().await;
-    let operator = fleet.operator(Role::Operator);
+    let operator = fleet.user(Role::Operator);
     let request = v1::SaveSnapshotRequest {
         include_bundles: true,
         from_leader: false,

@@ -47,7 +47,7 @@ async fn bad_input_invalid_keys_and_damaged_exports_restore_nothing() {
     for (way, from) in [("the fleet", &cluster), ("the file", &file)] {
         wrong_keys(&fleet, &agent.cli, way, from, &agent.kek(), &out).await;
     }
-    no_such_point(&agent.cli, &agent.kek(), &out).await;
+    no_such_backup(&agent.cli, &agent.kek(), &out).await;
 
     // The cluster key and the recovery key restore the same data, from the fleet and from the
     // export.
@@ -75,7 +75,7 @@ async fn bad_input_invalid_keys_and_damaged_exports_restore_nothing() {
     let out = fleet.scratch("alone").join("restored");
     let arguments =
         ["restore", "--from", text(&export), "--to", text(&out), "--recovery-key", text(&recovery)];
-    Cli::without_operator().run(&arguments).await.success().json();
+    Cli::without_user().run(&arguments).await.success().json();
     assert_same(&expected, &Tree::read(&out));
     fleet.assert_no_logged_errors(&[]);
 }
@@ -117,7 +117,7 @@ async fn wrong_keys(fleet: &Fleet, cli: &Cli, way: &str, from: &[&str; 2], kek: 
     problems.assert_none();
 }
 
-async fn no_such_point(cli: &Cli, kek: &Path, out: &Path) {
+async fn no_such_backup(cli: &Cli, kek: &Path, out: &Path) {
     let rows: [(&str, &[&str], Code, &str); 5] = [
         ("an unknown cluster", &["--cluster", "nowhere"], Code::ClusterNotFound, "nowhere"),
         ("an unknown point", &["--point", "harbour@77"], Code::PointNotFound, "77"),
@@ -162,7 +162,7 @@ async fn truncated(fleet: &Fleet, export: &Path, recovery: &Path) {
     let run = async |what: &str| {
         let arguments =
             ["restore", "--from", text(&bad), "--to", text(&out), "--recovery-key", text(recovery)];
-        let done = Cli::without_operator().run(&arguments).await;
+        let done = Cli::without_user().run(&arguments).await;
         assert_ne!(done.exit, 0, "{what}: restored: {}", done.stdout);
         let (code, message) = done.error();
         assert!(code == "DAMAGED" || code == "INVALID_ARGUMENT", "{what}: {code}: {message}");

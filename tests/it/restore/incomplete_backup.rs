@@ -15,7 +15,7 @@ async fn incomplete_backup_restore_suggests_latest_complete_backup() {
     };
     let tables = table("conf", &conf) + &table("data", &data);
     let agent = Agent::enroll_with(&fleet, fleet.cluster(), &conf, &tables).await;
-    let proved = format!("{}@{}", agent.cluster, agent.backup().await);
+    let complete = format!("{}@{}", agent.cluster, agent.backup().await);
     std::fs::remove_dir_all(&data).expect("removed");
     for content in ["second", "third"] {
         std::fs::write(conf.join("a"), content).expect("a file");
@@ -24,7 +24,7 @@ async fn incomplete_backup_restore_suggests_latest_complete_backup() {
     let out = fleet.scratch("out");
     let whole = agent.restore(&[], &out.join("whole")).await;
     whole.assert_refused("not proved", Code::Partial, &["source data"]);
-    assert!(whole.stderr.contains(&format!("--backup {proved}")), "{whole:?}");
+    assert!(whole.stderr.contains(&format!("--backup {complete}")), "{whole:?}");
     assert_eq!(std::fs::read_to_string(out.join("whole/conf/a")).expect("restored"), "third");
     // A dry run and a partial restore also report it, but exit with code 0.
     for more in [&["--dry-run"][..], &["--include", "b"]] {
@@ -33,7 +33,7 @@ async fn incomplete_backup_restore_suggests_latest_complete_backup() {
         let report = report.success().json();
         assert_eq!(
             (&report["not_proved"][0]["source"], &report["newest_proved"]["point"]),
-            (&"data".into(), &proved.as_str().into())
+            (&"data".into(), &complete.as_str().into())
         );
     }
     // No other backup is suggested if the selected source is complete in this one.

@@ -33,8 +33,8 @@ tests:
     expect: {keep: {last: 2}}
 ";
 
-fn operator(fleet: &Fleet, name: &str, role: Role) -> Cli {
-    let files = fleet.pki.issue(name, Who::Operator { name: name.to_owned(), role });
+fn user(fleet: &Fleet, name: &str, role: Role) -> Cli {
+    let files = fleet.pki.issue(name, Who::User { name: name.to_owned(), role });
     Cli::for_fleet(&fleet.scratch(name), &fleet.addresses(), &files)
 }
 
@@ -54,7 +54,7 @@ pub(crate) async fn first_policy_after(old: &Path) {
     let mut fleet = Fleet::prepare(settings);
     NODES.into_iter().for_each(|id| fleet.node_mut(id).set_program(old));
     fleet.start_and_wait().await;
-    let (ann, bo) = (operator(&fleet, "ann", Role::Admin), operator(&fleet, "bo", Role::Admin));
+    let (ann, bo) = (user(&fleet, "ann", Role::Admin), user(&fleet, "bo", Role::Admin));
     let source = fleet.scratch("source");
     let tables = format!("[[sources]]\nkind = \"directory\"\npath = {source:?}\n");
     let agent =
@@ -88,7 +88,7 @@ pub(crate) async fn first_policy_after(old: &Path) {
     let failed = ann.run(&["policy", "apply", file]).await;
     let expected = ["fleet.yaml line 11: test failed: harbour has last: 1, expected 2"];
     failed.assert_refused("a label is missing", Code::InvalidConfig, &expected);
-    let other = operator(&fleet, "otto", Role::Operator);
+    let other = user(&fleet, "otto", Role::Operator);
     other.run(&label).await.assert_refused("no admin", Code::PermissionDenied, &[]);
     assert_eq!(ann.json(&label).await["counts"], true);
     assert!(text_output(&other, &["policy", "check", file]).await.ends_with("1 test passed"));
@@ -171,8 +171,8 @@ async fn retention_a_new_fleet_sole_admin_needs_no_approval() {
     founded.json(0, &["cluster", "register", "harbour", "--signing-key", &key]).await;
     let shown = until("the policy counts and the first admin is known", async || {
         let shown = founded.json(0, &["policy", "show", "--cluster", "harbour"]).await;
-        let operators = founded.json(0, &["operator", "list"]).await.to_string();
-        (!shown["in_force"].is_null() && operators.contains("admin")).then_some(shown)
+        let users = founded.json(0, &["operator", "list"]).await.to_string();
+        (!shown["in_force"].is_null() && users.contains("admin")).then_some(shown)
     })
     .await;
     assert_eq!(shown["cluster"]["now"]["keep"]["within"], 2 * 86_400);
@@ -181,8 +181,7 @@ async fn retention_a_new_fleet_sole_admin_needs_no_approval() {
     let less = format!("\u{feff}{less}");
     std::fs::write(&file, less.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>())
         .expect("written");
-    let offline =
-        Cli::without_operator().json(&["policy", "check", "--offline", text(&file)]).await;
+    let offline = Cli::without_user().json(&["policy", "check", "--offline", text(&file)]).await;
     assert_eq!((&offline["tests"], &offline["tests_run"]), (&json!(1), &json!(false)));
     let applied = founded.json(0, &["policy", "apply", text(&file)]).await;
     assert!(applied["counts"] == false && applied["due"].is_string(), "{applied}");
@@ -242,7 +241,7 @@ async fn retention_reinitialized_fleet_takes_policy_from_snapshot() {
 async fn retention_file_named_default_is_rejected_as_ambiguous() {
     let directory = tempfile::tempdir().expect("a directory");
     let check = async |file: &str| {
-        let mut command = Cli::without_operator().command(&["policy", "check", "--offline", file]);
+        let mut command = Cli::without_user().command(&["policy", "check", "--offline", file]);
         command.current_dir(directory.path());
         Cli::finish(command).await
     };

@@ -50,9 +50,9 @@ pub(crate) async fn start_fleet_keeping_last_two(more: &str) -> Fleet {
 
 /// Returns the sequence numbers of a cluster's backups, oldest first.
 pub(crate) async fn backup_sequences(cli: &Cli, cluster: &str) -> Vec<u64> {
-    let points = cli.json(&["backup", "list", "--cluster", cluster]).await;
-    let points = points.as_array().expect("a list").iter().rev();
-    points.filter_map(|point| point["sequence"].as_u64()).collect()
+    let backups = cli.json(&["backup", "list", "--cluster", cluster]).await;
+    let backups = backups.as_array().expect("a list").iter().rev();
+    backups.filter_map(|backup| backup["sequence"].as_u64()).collect()
 }
 
 pub(crate) async fn until_left(cli: &Cli, cluster: &str, left: &[u64]) {
@@ -64,7 +64,7 @@ pub(crate) async fn until_left(cli: &Cli, cluster: &str, left: &[u64]) {
 
 /// Returns the IDs of all bundles that the backups of `harbour` need.
 async fn needed_bundles(fleet: &Fleet, node: u64) -> BTreeSet<BundleId> {
-    let (viewer, mut all) = (fleet.operator(Role::Viewer), BTreeSet::new());
+    let (viewer, mut all) = (fleet.user(Role::Viewer), BTreeSet::new());
     for number in backup_sequences(&fleet.admin_cli(), "harbour").await {
         let which = Some(v1::get_point_request::Which::Sequence(number));
         let request = v1::GetPointRequest { cluster_name: "harbour".into(), which, stale: false };
@@ -115,13 +115,13 @@ async fn invariant_b2_pruning_frees_disks_and_kept_backups_restore() {
     cli.json(&["backup", "hold", "harbour@2", "--until", "1h"]).await;
     trees.push(change_and_back_up(&agent, 3).await);
     let request = v1::OpenReadLeaseRequest {
-        write_id: Some(fleet.operator(Role::Admin).write_id()),
+        write_id: Some(fleet.user(Role::Admin).write_id()),
         cluster_name: "harbour".to_owned(),
         sequence: 3,
         purpose: v1::ReadPurpose::Export.into(),
         ttl_ms: 600_000,
     };
-    let reader = fleet.operator(Role::Admin);
+    let reader = fleet.user(Role::Admin);
     let lease = reader.catalog(&fleet.address(1)).open_read_lease(request).await.answer();
     let lease_id = lease.expect("a lease").lease_id;
     for number in 4..=7 {
@@ -214,14 +214,14 @@ async fn invariant_b2_pruning_frees_disks_and_kept_backups_restore() {
 
 /// Returns the first backup that a watch reports after this position.
 async fn next_watched_backup(fleet: &Fleet, after: Option<v1::ReadInfo>) -> v1::Point {
-    let channel = fleet.operator(Role::Viewer).channel(&fleet.address(fleet.leader().await));
+    let channel = fleet.user(Role::Viewer).channel(&fleet.address(fleet.leader().await));
     let mut client = v1::updates_client::UpdatesClient::new(channel);
     let request = v1::WatchRequest { after, ..Default::default() };
     let mut responses = client.watch(request).await.expect("a watch").into_inner();
     until("the watch reports a backup", async || {
         let updates = responses.message().await.expect("a response")?.updates;
         updates.into_iter().find_map(|update| match update.what? {
-            v1::update::What::Point(point) => Some(point),
+            v1::update::What::Point(backup) => Some(backup),
             _ => None,
         })
     })

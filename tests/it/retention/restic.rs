@@ -6,7 +6,9 @@ use std::path::Path;
 use std::process::Command;
 
 use coordinator::policy_file::PolicyFile;
-use coordinator_core::{KeepReason, Proof, ProofState, RetentionCandidate, evaluate_rules};
+use coordinator_core::{
+    Completeness, KeepReason, RetentionCandidate, SourceStatus, evaluate_rules,
+};
 use jiff::Timestamp;
 use proto_types::LogTime;
 use serde_json::Value;
@@ -66,14 +68,15 @@ async fn retention_keeps_the_same_backups_as_restic() {
         let local: jiff::civil::DateTime = time.parse().expect("a time");
         moments.push(local.to_zoned(zone.clone()).expect("it exists").timestamp());
     }
-    let proofs = [Proof { source: "directory".to_owned(), state: ProofState::Proved }];
+    let source_statuses =
+        [SourceStatus { source: "directory".to_owned(), state: Completeness::Complete }];
     let ours = TIMES.map(|time| {
         let local: jiff::civil::DateTime = time.parse().expect("a time");
         let millis = local.to_zoned(zone.clone()).expect("it exists").timestamp().as_millisecond();
         RetentionCandidate {
             is_requested: false,
             committed: LogTime::from_millis(millis.cast_unsigned()),
-            proofs: &proofs,
+            source_statuses: &source_statuses,
         }
     });
     for rules in POLICIES {

@@ -24,9 +24,9 @@ use crate::retention::pruning::{
 pub(crate) async fn largest_bundle(fleet: &Fleet, number: u64) -> BundleId {
     let which = Some(v1::get_point_request::Which::Sequence(number));
     let request = v1::GetPointRequest { cluster_name: "harbour".into(), which, stale: false };
-    let mut catalog = fleet.operator(Role::Viewer).catalog(&fleet.address(1));
-    let point = catalog.get_point(request).await.answer().expect("it exists").point;
-    let largest = point.expect("a backup").bundles.into_iter().max_by_key(|bundle| bundle.bytes);
+    let mut catalog = fleet.user(Role::Viewer).catalog(&fleet.address(1));
+    let backup = catalog.get_point(request).await.answer().expect("it exists").point;
+    let largest = backup.expect("a backup").bundles.into_iter().max_by_key(|bundle| bundle.bytes);
     BundleId::from_slice(&largest.expect("a bundle").bundle_id).expect("an id")
 }
 

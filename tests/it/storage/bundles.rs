@@ -61,14 +61,14 @@ async fn invariant_b1_commit_requires_bundles_on_quorum() {
         assert_refused("a lying commit", refused, Code::BundleNotDurable, &[&short[..8], "upload"]);
     }
     let request = v1::ListPointsRequest::default();
-    let points = fleet.operator(Role::Viewer).catalog(&address).list_points(request).await;
-    assert!(points.answer().expect("a read").points.is_empty(), "nothing was committed");
+    let backups = fleet.user(Role::Viewer).catalog(&address).list_points(request).await;
+    assert!(backups.answer().expect("a read").points.is_empty(), "nothing was committed");
 
     // A second upload reaches the other nodes, and the commit succeeds.
     cluster.upload(&address, &lease, &files.config).await.expect("taken by a majority");
     let request = cluster.commit_request(&lease, cluster.changed(&files));
-    let point = cluster.commit(&address, request).await.expect("committed");
-    for bundle in bundles_of(&point) {
+    let backup = cluster.commit(&address, request).await.expect("committed");
+    for bundle in bundles_of(&backup) {
         let holders = holders_on_disk(&fleet, bundle);
         assert!(holders.len() >= 2, "{bundle} is on {holders:?} only");
     }
@@ -82,7 +82,7 @@ async fn invariant_b2_only_abandoned_uploads_are_deleted() {
     let live = RawCluster::register(&fleet, "live").await;
     let ended = RawCluster::register(&fleet, "ended").await;
     let address = fleet.address(1);
-    let point = kept.backup(&address, &[TestFileContent::file("a", b"kept")]).await;
+    let backup = kept.backup(&address, &[TestFileContent::file("a", b"kept")]).await;
 
     let live_files = live.encrypt(&[TestFileContent::file("a", &noise(40_000, 2))]);
     let live_lease = live.open_upload(&address).await.expect("a lease");
@@ -131,7 +131,7 @@ async fn invariant_b2_only_abandoned_uploads_are_deleted() {
             fleet.node(node).bundle_path(live_files.config.id()).is_file(),
             "node {node} removed a bundle of a live upload"
         );
-        for bundle in bundles_of(&point) {
+        for bundle in bundles_of(&backup) {
             assert!(fleet.node(node).bundle_path(bundle).is_file(), "node {node}: {bundle}");
         }
     }
@@ -152,15 +152,15 @@ async fn invariant_b3_read_and_scrub_repair_flipped_bit() {
     let mut fleet = Fleet::start().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
     let contents = [TestFileContent::file("a", &noise(700_000, 4))];
-    let point = cluster.backup(&fleet.address(1), &contents).await;
-    let bundles = bundles_of(&point);
+    let backup = cluster.backup(&fleet.address(1), &contents).await;
+    let bundles = bundles_of(&backup);
     for node in NODES {
         for bundle in &bundles {
             let path = fleet.node(node).bundle_path(*bundle);
             until_true("every node has every bundle", async || path.is_file()).await;
         }
     }
-    let operator = fleet.operator(Role::Operator);
+    let operator = fleet.user(Role::Operator);
     let whole = |fleet: &Fleet, node: u64, bundle: BundleId| {
         std::fs::read(fleet.node(node).bundle_path(bundle))
             .is_ok_and(|bytes| BundleId::of(&bytes) == bundle)
@@ -209,9 +209,9 @@ async fn invariant_b3_read_and_scrub_repair_flipped_bit() {
 async fn invariant_b3_damage_on_all_nodes_raises_finding() {
     let mut fleet = Fleet::start().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
-    let point =
+    let backup =
         cluster.backup(&fleet.address(1), &[TestFileContent::file("a", b"lost for ever")]).await;
-    let bundle = *bundles_of(&point).first().expect("a bundle");
+    let bundle = *bundles_of(&backup).first().expect("a bundle");
     for node in NODES {
         let path = fleet.node(node).bundle_path(bundle);
         until_true("every node has it", async || path.is_file()).await;
@@ -221,7 +221,7 @@ async fn invariant_b3_damage_on_all_nodes_raises_finding() {
         fleet.node(node).flip_bit(bundle);
     }
     fleet.start_and_wait().await;
-    let operator = fleet.operator(Role::Operator);
+    let operator = fleet.user(Role::Operator);
     let short = bundle.to_string()[..8].to_owned();
     for node in NODES {
         let read = read_bundle(&operator, &fleet.address(node), bundle).await;

@@ -278,7 +278,7 @@ async fn damage_rolled_back_directory_is_detected_by_peers() {
         which: Some(proto::v1::get_point_request::Which::Newest(true)),
         stale: false,
     };
-    let viewer = fleet.operator(proto::identity::Role::Viewer);
+    let viewer = fleet.user(proto::identity::Role::Viewer);
     let newest = viewer.catalog(&address).get_point(newest).await.expect("a point").into_inner();
     let reached = newest.point.expect("a point").log_index;
     let others = Fleet::others(old);
@@ -306,7 +306,7 @@ async fn damage_rolled_back_directory_is_detected_by_peers() {
     // Any leader detects the rollback, even after all nodes restart.
     fleet.stop_all().await;
     others.into_iter().for_each(|id| fleet.node_mut(id).start());
-    let admin = fleet.operator(proto::identity::Role::Admin);
+    let admin = fleet.user(proto::identity::Role::Admin);
     for id in others {
         fleet.wait_until_serving(&admin, id).await;
     }
@@ -337,8 +337,8 @@ async fn damage_rolled_back_directory_is_detected_by_peers() {
         tests::agent::text(found, "message").contains(&format!("coordinator {old} "))
     };
     assert!(found.iter().all(is_of_it), "{found:?}");
-    let points = fleet.admin_cli().json(&["backup", "list", "--cluster", "harbour"]).await;
-    assert_eq!(points.as_array().map(Vec::len), Some(4), "{points}");
+    let backups = fleet.admin_cli().json(&["backup", "list", "--cluster", "harbour"]).await;
+    assert_eq!(backups.as_array().map(Vec::len), Some(4), "{backups}");
     let status = fleet.status(old).await;
     assert!(status.nodes.iter().all(|node| node.missing_bundles == 0), "{status:?}");
 }

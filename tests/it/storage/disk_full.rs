@@ -62,7 +62,7 @@ async fn bad_input_no_space_under_the_bundles_recovers_automatically() {
         assert_eq!(holders, [1, 2]);
     }
     let request = cluster.commit_request(&lease, cluster.changed(&files));
-    let point = cluster.commit(&fleet.address(1), request).await.expect("committed");
+    let backup = cluster.commit(&fleet.address(1), request).await.expect("committed");
 
     // Small backups carry their bundles in the Raft log, where the full node could not reject them.
     // They must now be uploaded first.
@@ -92,7 +92,7 @@ async fn bad_input_no_space_under_the_bundles_recovers_automatically() {
     // Once space is freed, the node accepts bundles again and fetches those that it missed.
     std::fs::remove_file(&ballast).expect("removed");
     until_true("nobody has to do anything", async || finding_kinds(&fleet).await.is_empty()).await;
-    for bundle in bundles_of(&point) {
+    for bundle in bundles_of(&backup) {
         let path = fleet.node(3).bundle_path(bundle);
         until_true("node 3 has fetched what it missed", async || path.is_file()).await;
     }
@@ -167,25 +167,25 @@ async fn bad_input_no_space_under_the_log_stops_safely() {
     assert!(log_text.contains("No space left on device"), "{}", fleet.node(3).log().tail());
     assert!(log_text.contains("`df -h`"), "{}", fleet.node(3).log().tail());
     fleet.node_mut(3).kill();
-    let point =
+    let backup =
         cluster.backup(&fleet.address(2), &[TestFileContent::file("a", b"by the others")]).await;
 
     // After space is freed and the node is restarted, it has all its data and catches up.
     std::fs::remove_file(tmpfs.path().join("ballast")).expect("removed");
     fleet.start_node(3).await;
     fleet.caught_up(3).await;
-    for bundle in bundles_of(&point) {
+    for bundle in bundles_of(&backup) {
         let path = fleet.node(3).bundle_path(bundle);
         until_true("node 3 has fetched what it missed", async || path.is_file()).await;
     }
-    let points = fleet
-        .operator(Role::Viewer)
+    let backups = fleet
+        .user(Role::Viewer)
         .catalog(&fleet.address(3))
         .list_points(v1::ListPointsRequest::default())
         .await
         .answer()
         .expect("a read");
-    assert_eq!(points.points.len(), 2);
+    assert_eq!(backups.points.len(), 2);
 }
 
 #[tests::second_tier]
@@ -325,14 +325,14 @@ async fn bad_input_no_space_under_an_agent_raises_finding() {
         let findings = fleet.status(1).await.findings;
         findings.iter().any(|f| f.kind == "agent-disk-full" && f.cluster_name == "harbour")
     };
-    for (point, seed) in [(2, 2), (3, 3)] {
+    for (backup, seed) in [(2, 2), (3, 3)] {
         tmpfs.fill("ballast");
         change(seed);
         let refused = agent.try_backup().await;
         refused.assert_refused("a full disk", Code::NoSpace, &["state_dir"]);
         until_true("the fleet hears of it", is_reported).await;
         std::fs::remove_file(tmpfs.path().join("ballast")).expect("removed");
-        if point == 3 {
+        if backup == 3 {
             assert_eq!(agent.backup().await, 2, "nothing of the others was kept");
         }
         // The finding also clears without another backup.

@@ -43,10 +43,10 @@ async fn bad_input_uploads_are_rejected_without_side_effects() {
 
     // The cluster's backups are unchanged, and new backups still work.
     let request = v1::ListPointsRequest::default();
-    let mut catalog = fleet.operator(Role::Viewer).catalog(&fleet.address(2));
-    let points = catalog.list_points(request).await.answer().expect("a read").points;
-    assert_eq!(points.len(), 1);
-    assert_eq!(points[0].manifest_id, first.manifest_id);
+    let mut catalog = fleet.user(Role::Viewer).catalog(&fleet.address(2));
+    let backups = catalog.list_points(request).await.answer().expect("a read").points;
+    assert_eq!(backups.len(), 1);
+    assert_eq!(backups[0].manifest_id, first.manifest_id);
     let second = cluster.backup(&fleet.address(3), &[TestFileContent::file("a", b"and on")]).await;
     assert_eq!(second.sequence, 2);
     fleet.assert_no_logged_errors(&[]);
@@ -262,18 +262,18 @@ async fn bad_input_repeated_write_is_applied_once() {
         cluster.upload(&address, &lease, encrypted).await.expect("taken");
     }
     let request = cluster.commit_request(&lease, cluster.changed(&files));
-    let point = cluster.commit(&address, request.clone()).await.expect("committed");
+    let committed = cluster.commit(&address, request.clone()).await.expect("committed");
     // Repeat the request through every node, as a client would after a lost response.
     for node in NODES {
         let mut backup = cluster.party.backup(&fleet.address(node));
         let again = backup.commit_point(request.clone()).await.answer();
         let again = again.unwrap_or_else(|e| panic!("node {node}: {}: {e}", e.code()));
         let again = again.point.expect("a point");
-        assert_eq!(again.sequence, point.sequence);
-        assert_eq!(again.log_index, point.log_index, "answered with the first result");
+        assert_eq!(again.sequence, committed.sequence);
+        assert_eq!(again.log_index, committed.log_index, "answered with the first result");
     }
-    assert_eq!(bundles_of(&point).len(), 4);
-    let admin = fleet.operator(Role::Admin);
+    assert_eq!(bundles_of(&committed).len(), 4);
+    let admin = fleet.user(Role::Admin);
     let write_id = admin.write_id();
     let mut ids = Vec::new();
     for node in NODES {

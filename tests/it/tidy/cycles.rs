@@ -137,7 +137,8 @@ fn expand(mut base: ItemPath, tokens: &[TokenTree]) -> Vec<ItemPath> {
 fn invariant_l1_no_import_cycle_spans_directories() {
     let mut found = BTreeMap::new();
     for package in super::packages() {
-        if super::TEST_PACKAGES.contains(&package.name.as_str()) || package.name == "counterpart" {
+        if super::TEST_PACKAGES.contains(&package.name.as_str()) || package.name == "neuvector-mock"
+        {
             continue;
         }
         let src = package.manifest_path.with_file_name("src");

@@ -52,9 +52,9 @@ const TEST_PACKAGES: [&str; 7] = [
 fn invariant_l1_edges_between_packages_point_down_only() {
     let formats = ["vault-format", "neuvector-format"];
     let kinds = ["source-directory", "source-kubernetes", "source-vault", "source-neuvector"];
-    let point = ["point", "bundle", "proto", "proto-types"];
-    let server_source = [&point[..], &["source-http", "source-kubernetes"]].concat();
-    let sources = [&point[..], &kinds, &["source-http"]].concat();
+    let backup = ["backup", "bundle", "proto", "proto-types"];
+    let server_source = [&backup[..], &["source-http", "source-kubernetes"]].concat();
+    let sources = [&backup[..], &kinds, &["source-http"]].concat();
     let agent = [&sources[..], &["sources"]].concat();
     // Reading a bucket without coordinators needs only these, which use neither Raft nor sled.
     let bucket_reader = ["coordinator-core", "coordinator-messages", "storage-bucket"];
@@ -67,7 +67,7 @@ fn invariant_l1_edges_between_packages_point_down_only() {
     let cli = [&agent[..], &formats, &["agent", "coordinator", "strongroom-client", "ui"]].concat();
     let allowed: BTreeMap<&str, Vec<&str>> = BTreeMap::from([
         ("strongroom", cli),
-        ("ui", vec!["strongroom-client", "point", "proto", "proto-types"]),
+        ("ui", vec!["strongroom-client", "backup", "proto", "proto-types"]),
         ("strongroom-client", client),
         ("coordinator", coordinator),
         ("coordinator-config", [&state[..], &["storage-bucket"]].concat()),
@@ -79,14 +79,16 @@ fn invariant_l1_edges_between_packages_point_down_only() {
         ("source-neuvector", [&server_source[..], &["neuvector-format"]].concat()),
         ("source-vault", [&server_source[..], &["vault-format"]].concat()),
         // The Kubernetes source recognizes NeuVector's store Secret.
-        ("source-kubernetes", [&point[..], &["neuvector-format"]].concat()),
-        ("source-directory", point.to_vec()),
-        ("source-http", [&point[..], &["vault-format"]].concat()),
-        ("point", vec!["bundle", "proto", "proto-types"]),
+        ("source-kubernetes", [&backup[..], &["neuvector-format"]].concat()),
+        ("source-directory", backup.to_vec()),
+        ("source-http", [&backup[..], &["vault-format"]].concat()),
+        ("backup", vec!["bundle", "proto", "proto-types"]),
+        // No package may depend on this released name.
+        ("point", vec!["backup"]),
         ("vault-format", vec!["proto-types"]),
         ("neuvector-format", vec!["proto-types"]),
         // The fake NeuVector shares no code with the packages that are tested against it.
-        ("counterpart", vec![]),
+        ("neuvector-mock", vec![]),
         ("coordinator-core", vec!["proto-types"]),
         ("bundle", vec!["proto-types"]),
         ("storage", vec!["storage-bucket", "proto-types"]),
@@ -133,7 +135,7 @@ fn invariant_l1_libraries_are_restricted_to_allowed_packages() {
             "sha2",
             &[
                 "bundle",
-                "point",
+                "backup",
                 "source-directory",
                 "source-kubernetes",
                 "agent",
@@ -150,7 +152,7 @@ fn invariant_l1_libraries_are_restricted_to_allowed_packages() {
         ("clap", &["strongroom"]),
         ("comfy-table", &["strongroom"]),
         ("indicatif", &["strongroom"]),
-        ("tonic", &["proto", "coordinator", "point", "agent", "strongroom-client", "strongroom"]),
+        ("tonic", &["proto", "coordinator", "backup", "agent", "strongroom-client", "strongroom"]),
         ("ed25519-dalek", &["proto-types", "bundle"]),
         ("imbl", &["coordinator-core"]),
         ("rcgen", &["proto", "strongroom-client"]),
@@ -158,7 +160,7 @@ fn invariant_l1_libraries_are_restricted_to_allowed_packages() {
     let dependencies = dependencies();
     for (library, allowed) in allowed {
         for (package, names) in &dependencies {
-            if TEST_PACKAGES.contains(&package.as_str()) || package == "counterpart" {
+            if TEST_PACKAGES.contains(&package.as_str()) || package == "neuvector-mock" {
                 continue;
             }
             assert!(
@@ -247,7 +249,7 @@ fn tidy_first_tier_has_every_subject_and_few_real_processes() {
 /// Without the attribute, the function is compiled again in every package that awaits it.
 #[test]
 fn tidy_public_async_functions_are_boxed() {
-    let libraries = ["agent/", "client/", "coordinator/", "point/", "proto/", "sources/", "ui/"];
+    let libraries = ["agent/", "client/", "coordinator/", "backup/", "proto/", "sources/", "ui/"];
     for (shown, text) in workspace_sources() {
         if !libraries.iter().any(|prefix| shown.starts_with(prefix)) {
             continue;
@@ -346,7 +348,7 @@ fn tidy_source_kinds_stay_in_their_modules() {
         // Recognizes the files that servers write.
         "client/src/backup/formats/server_file.rs",
         // Item display, and the example config.
-        "point/src/inspect.rs",
+        "backup/src/inspect.rs",
         "cli/src/dev/",
     ];
     let all = workspace_sources();
@@ -385,10 +387,10 @@ fn tidy_source_kinds_stay_in_their_modules() {
 #[test]
 fn tidy_read_leases_are_not_released_by_hand() {
     let allowed = [
-        "point/src/point_store/lease.rs",
+        "backup/src/store/lease.rs",
         // These must wait for the release: before a rewrap, before an exit, and for the SDK.
-        "point/src/keys/rewrap.rs",
-        "point/src/point_store/mod.rs",
+        "backup/src/keys/rewrap.rs",
+        "backup/src/store/mod.rs",
         "client/src/connection/read_leases.rs",
         "client/src/backup/items/browse.rs",
     ];

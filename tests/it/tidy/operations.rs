@@ -48,7 +48,7 @@ fn sources() -> String {
     let root = tests::host::binary::workspace();
     let rooms = [
         "agent/src",
-        "point/src",
+        "backup/src",
         "sources",
         "coordinator/src",
         "coordinator/config/src",

@@ -17,12 +17,12 @@ async fn valid_config_keys(file: &str, directory: &Path, text: &str) -> BTreeSet
     std::fs::write(&path, text).expect("written");
     let path = path.to_str().expect("test paths are UTF-8");
     let program = file.strip_suffix(".toml").expect("a config");
-    let operator = directory.to_str().expect("test paths are UTF-8");
+    let user_dir = directory.to_str().expect("test paths are UTF-8");
     let arguments = match program {
-        "operator" => ["status", "--operator-dir", operator].to_vec(),
+        "operator" => ["status", "--operator-dir", user_dir].to_vec(),
         _ => [program, "run", "--config", path].to_vec(),
     };
-    let (code, message) = Cli::without_operator().run(&arguments).await.error();
+    let (code, message) = Cli::without_user().run(&arguments).await.error();
     assert_eq!(code, "INVALID_CONFIG", "{text}: {message}");
     let (_, list) = message.split_once("nobody_knows").expect("it names the key");
     let (_, list) = ["valid keys are ", "expected "]

@@ -93,7 +93,7 @@ async fn ui_in_chromium_isolates_sessions_and_explains_outages() {
     };
     let mut fixture = json!({"coordinators": ([1, 2, 3].map(|id| fleet.node(id).process_id()))});
     for (name, year) in [("admin", 4000), ("expired", 2020)] {
-        let party = Principal::Operator { name: name.to_owned(), role: Role::Admin };
+        let party = Principal::User { name: name.to_owned(), role: Role::Admin };
         let tls = fleet.pki.issue_until(
             &format!("ui-{name}"),
             &Identity { fleet: fleet.id, party },

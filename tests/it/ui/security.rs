@@ -40,7 +40,7 @@ async fn start() -> (SharedFleet, UiSession, String) {
 #[tests::second_tier]
 async fn ui_refuses_addresses_other_than_loopback() {
     for address in ["0.0.0.0:0", "[::]:0", ":0", "7480"] {
-        let output = Cli::without_operator().run(&["ui", "--listen", address]).await;
+        let output = Cli::without_user().run(&["ui", "--listen", address]).await;
         output.assert_refused(address, Code::InvalidArgument, &["loopback"]);
     }
 }

@@ -82,7 +82,7 @@ async fn vault_agent_logs_in_and_warns_of_token_expiry() {
     let (_fleet, agent) = enroll_agent(&sources.concat()).await;
 
     let shown = show(&agent, back_up_complete(&agent).await).await;
-    let states = shown["proofs"].as_array().expect("a list").iter().map(|proof| &proof["state"]);
+    let states = shown["proofs"].as_array().expect("a list").iter().map(|status| &status["state"]);
     assert_eq!(states.collect::<Vec<_>>(), ["proved"; 3], "{}", agent.log().tail());
     let contents = shown["contents"].as_array().expect("a list");
     assert_eq!(contents.iter().filter(|item| item["path"] == "token").count(), 1);
@@ -158,15 +158,15 @@ async fn vault_behind_per_request_balancer_backs_up_and_restores() {
     let balanced = format!("\"http://{}\"", port.address());
     let source = table(&vault).await.replace(&format!("{:?}", vault.addresses()), &balanced);
     let (_fleet, agent) = enroll_agent(&source).await;
-    let point = back_up_complete(&agent).await;
-    assert!(!item(&show(&agent, point).await, "vault.snap").is_null());
+    let backup = back_up_complete(&agent).await;
+    assert!(!item(&show(&agent, backup).await, "vault.snap").is_null());
 
     vault.call("DELETE", "secret/metadata/db", Value::Null).await;
-    restore(&agent, point, &["--to-vault", "--include", "secret/db"]).await.success();
+    restore(&agent, backup, &["--to-vault", "--include", "secret/db"]).await.success();
     assert_eq!(vault.get("secret/db").await["password"], "three");
 
     vault.put("secret/db", json!({"password": "wrong"})).await;
-    restore(&agent, point, &["--to-vault", "--on-conflict", "overwrite"]).await.success();
+    restore(&agent, backup, &["--to-vault", "--on-conflict", "overwrite"]).await.success();
     assert_eq!(vault.get("secret/db").await["password"], "three");
 }
 
@@ -245,7 +245,7 @@ async fn vault_backups_continue_when_balancers_pick_unready_nodes() {
     let (_fleet, agent) = enroll_agent(&sources.concat()).await;
 
     let shown = show(&agent, back_up_complete(&agent).await).await;
-    let states = shown["proofs"].as_array().expect("a list").iter().map(|proof| &proof["state"]);
+    let states = shown["proofs"].as_array().expect("a list").iter().map(|status| &status["state"]);
     assert_eq!(states.collect::<Vec<_>>(), ["proved"; 2], "{}", agent.log().tail());
     assert!(!agent.log().text().contains("leadership"), "{}", agent.log().tail());
 }

@@ -70,19 +70,20 @@ pub(crate) async fn run_with_kek(agent: &Agent, arguments: &[&str]) -> CliOutput
 }
 
 /// Restores one of the agent's backups. Safety files are written to the agent's directory.
-pub(crate) async fn restore(agent: &Agent, point: u64, arguments: &[&str]) -> CliOutput {
-    let (point, safety) = (format!("{}@{point}", agent.cluster), agent.directory().join("safety"));
+pub(crate) async fn restore(agent: &Agent, backup: u64, arguments: &[&str]) -> CliOutput {
+    let (backup, safety) =
+        (format!("{}@{backup}", agent.cluster), agent.directory().join("safety"));
     std::fs::create_dir_all(&safety).expect("a directory can be made");
     run_with_kek(
         agent,
-        &[&["restore", "--point", &point, "--safety-dir", text(&safety)], arguments].concat(),
+        &[&["restore", "--point", &backup, "--safety-dir", text(&safety)], arguments].concat(),
     )
     .await
 }
 
 /// Returns the JSON output of `backup show`.
-pub(crate) async fn show(agent: &Agent, point: u64) -> Value {
-    run_with_kek(agent, &["backup", "show", &format!("{}@{point}", agent.cluster)])
+pub(crate) async fn show(agent: &Agent, backup: u64) -> Value {
+    run_with_kek(agent, &["backup", "show", &format!("{}@{backup}", agent.cluster)])
         .await
         .success()
         .json()
@@ -101,19 +102,19 @@ pub(crate) fn item(shown: &Value, path: &str) -> Value {
 
 /// Takes a backup. Returns its sequence number, and the status and reason of its last source.
 pub(crate) async fn back_up(agent: &Agent) -> (u64, String) {
-    let point = agent.backup().await;
-    let shown = agent.cli.json(&["backup", "show", &format!("{}@{point}", agent.cluster)]).await;
-    let proof =
+    let backup = agent.backup().await;
+    let shown = agent.cli.json(&["backup", "show", &format!("{}@{backup}", agent.cluster)]).await;
+    let status =
         shown["proofs"].as_array().and_then(|all| all.last()).unwrap_or_else(|| panic!("{shown}"));
-    let words = ["state", "reason"].map(|key| proof[key].as_str().unwrap_or_default()).join(" ");
-    (point, words.trim().to_owned())
+    let words = ["state", "reason"].map(|key| status[key].as_str().unwrap_or_default()).join(" ");
+    (backup, words.trim().to_owned())
 }
 
 /// Takes a backup, asserts that it is complete, and returns its sequence number.
 pub(crate) async fn back_up_complete(agent: &Agent) -> u64 {
-    let (point, proof) = back_up(agent).await;
-    assert_eq!(proof, "proved", "{}", agent.log().tail());
-    point
+    let (backup, status) = back_up(agent).await;
+    assert_eq!(status, "proved", "{}", agent.log().tail());
+    backup
 }
 
 /// Runs a backup that is expected to fail, retrying while the agent is busy.
@@ -189,7 +190,7 @@ async fn vault_backups_of_each_version_are_complete_and_restorable() {
         assert_eq!(item(&shown, "secret/shop/db")["about"], "secret, versions 1-2");
         assert_eq!(item(&shown, "secret/")["about"], "mount of kv version 2");
         assert_eq!(item(&shown, "keys.json")["secret"], true);
-        let [old, new] = [first, second].map(|point| format!("{}@{point}", agent.cluster));
+        let [old, new] = [first, second].map(|backup| format!("{}@{backup}", agent.cluster));
         let diff = run_with_kek(&agent, &["backup", "diff", &old, &new]).await.success().json();
         let changed = diff["changed"]
             .as_array()
@@ -222,7 +223,7 @@ async fn vault_backups_of_each_version_are_complete_and_restorable() {
         let out = fleet.scratch("out");
         restore(&agent, first, &["--to", text(&out)]).await.success();
         let [file, keys] = ["vault.snap", "keys.json"].map(|name| out.join(name));
-        let got = Cli::without_operator()
+        let got = Cli::without_user()
             .json(&["vault", "get", text(&file), "legacy/mail", "--keys", text(&keys)])
             .await;
         assert_eq!(got["password"], "hunter-a");
@@ -265,28 +266,28 @@ async fn vault_errors_raise_findings_that_clear_when_fixed() {
     vault.file("token", &good);
 
     std::fs::remove_file(vault.path("init.json")).expect("it was there");
-    let (point, proof) = back_up(&agent).await;
-    assert_eq!(proof, "unproved intact, but not decrypted: the unseal keys are unavailable");
+    let (backup, status) = back_up(&agent).await;
+    assert_eq!(status, "unproved intact, but not decrypted: the unseal keys are unavailable");
     assert_findings(&agent, &["vault-keys-out-of-reach"]).await;
     // The unseal keys of the previous backup are kept, because they are of the same generation.
-    assert_eq!(item(&show(&agent, point).await, "keys.json")["secret"], true);
+    assert_eq!(item(&show(&agent, backup).await, "keys.json")["secret"], true);
 
     vault.keys_file();
     vault.rekey().await;
-    let (point, proof) = back_up(&agent).await;
-    assert_eq!(proof, "failed the unseal keys do not decrypt the snapshot");
+    let (backup, status) = back_up(&agent).await;
+    assert_eq!(status, "failed the unseal keys do not decrypt the snapshot");
     assert_findings(&agent, &["vault-keys-wrong"]).await;
-    let shown = show(&agent, point).await;
+    let shown = show(&agent, backup).await;
     assert!(item(&shown, "keys.json").is_null() && !item(&shown, "vault.snap").is_null());
     // The data can still be restored if you supply the correct unseal keys.
     vault.call("DELETE", "secret/metadata/first", Value::Null).await;
     let one = ["--to-vault", "--include", "secret/first"];
-    restore(&agent, point, &one).await.assert_refused(
+    restore(&agent, backup, &one).await.assert_refused(
         "no keys",
         Code::KeyMissing,
         &["--vault-keys"],
     );
-    restore(&agent, point, &[&one[..], &["--vault-keys", text(&vault.keys_file())]].concat())
+    restore(&agent, backup, &[&one[..], &["--vault-keys", text(&vault.keys_file())]].concat())
         .await
         .success();
 
@@ -325,11 +326,11 @@ async fn vault_with_auto_unseal_is_complete_and_restorable() {
     let init = json!({"unseal_keys_hex": [], "recovery_keys_hex": recovery_keys, "root_token": vault.root});
     vault.file("init.json", &init.to_string());
     agent.try_backup().await.success();
-    let point = back_up_complete(&agent).await;
+    let backup = back_up_complete(&agent).await;
     assert_findings(&agent, &["vault-seal-unreadable"]).await;
-    let about = item(&show(&agent, point).await, "")["about"].to_string();
+    let about = item(&show(&agent, backup).await, "")["about"].to_string();
     assert!(about.contains("transit seal") && about.contains("not checked"), "{about}");
-    let (id, files) = (format!("{}@{point}", agent.cluster), agent.directory().join("files"));
+    let (id, files) = (format!("{}@{backup}", agent.cluster), agent.directory().join("files"));
     run_with_kek(&agent, &["restore", "--point", &id, "--to", text(&files)]).await.success();
     let stored = std::fs::read(files.join("keys.json")).expect("the backup has keys");
     let stored: Value = serde_json::from_slice(&stored).expect("JSON");
@@ -337,15 +338,15 @@ async fn vault_with_auto_unseal_is_complete_and_restorable() {
         assert_eq!(stored[field], init[field], "{field}");
     }
     // The Vault is recognized by its cluster ID, so this needs no `--into-other-vault`.
-    restore(&agent, point, &["--to-vault", "--on-conflict", "overwrite", "--dry-run"])
+    restore(&agent, backup, &["--to-vault", "--on-conflict", "overwrite", "--dry-run"])
         .await
         .success();
 
     let other =
-        restore(&agent, point, &["--to-vault", "--vault-address", &service.address(0)]).await;
+        restore(&agent, backup, &["--to-vault", "--vault-address", &service.address(0)]).await;
     other.assert_refused("a Vault with unseal keys", Code::WrongKey, &["shamir seal"]);
     let mut fresh = Vault::empty(test, plan).await.expect("it started once");
-    let done = restore(&agent, point, &["--to-vault", "--vault-address", &fresh.address(0)]).await;
+    let done = restore(&agent, backup, &["--to-vault", "--vault-address", &fresh.address(0)]).await;
     assert_eq!(outcome(&done.success().json(), "vault.snap"), "created");
     fresh.root.clone_from(&vault.root);
     assert_eq!(fresh.get("secret/first").await["is"], "there");

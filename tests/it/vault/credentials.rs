@@ -46,9 +46,9 @@ async fn vault_full_restore_names_the_credentials_that_become_valid_again() {
     .await;
     let short = json!({"policies": ["default"], "ttl": "5s"});
     let short = string(&post("auth/token/create", short).await["auth"]["client_token"]);
-    let point = back_up_complete(&agent).await;
+    let backup = back_up_complete(&agent).await;
     let preview = async |flag: &str| {
-        restore(&agent, point, &[&OVERWRITE[..], &[flag]].concat()).await.success().json()
+        restore(&agent, backup, &[&OVERWRITE[..], &[flag]].concat()).await.success().json()
     };
 
     // An expired token and the agent's own login are no reason for a warning.
@@ -73,7 +73,7 @@ async fn vault_full_restore_names_the_credentials_that_become_valid_again() {
     let warnings = preview("--dry-run").await["warnings"].to_string();
     assert!(warnings.contains("valid again: 1 certificate, 1 secret ID, 1 token"), "{warnings}");
     let diff = preview("--diff").await.to_string();
-    let report = restore(&agent, point, &OVERWRITE).await.success().stdout;
+    let report = restore(&agent, backup, &OVERWRITE).await.success().stdout;
     for name in names.map(string) {
         assert!(diff.contains(&name) && report.contains(&name), "{name}: {diff} {report}");
     }
@@ -119,18 +119,18 @@ async fn vault_revoked_root_token_is_reported_and_the_runbook_regains_access() {
     assert_findings(&agent, &[]).await;
     let writer = vault.token("writer", r#"path "secret/*" { capabilities = ["create"] }"#).await;
     vault.request(0, "POST", "auth/token/revoke-self", &vault.root, &json!({})).await;
-    let point = back_up_complete(&agent).await;
+    let backup = back_up_complete(&agent).await;
     assert_findings(&agent, &["vault-root-token-revoked"]).await;
     // An undo logs in with the agent's token instead.
     vault.request(0, "POST", "secret/data/later", &writer, &json!({"data": {"is": "new"}})).await;
-    let report = restore(&agent, point, &OVERWRITE).await.success().json();
+    let report = restore(&agent, backup, &OVERWRITE).await.success().json();
     undo(&agent, &report, &OVERWRITE[1..]).await.success();
 
     vault.wipe().await;
     let file = vault.path("keys.json");
     let flags = ["--to-vault", "--keys-to", text(&file)];
     for more in [&["--dry-run"][..], &[]] {
-        let printed = restore(&agent, point, &[&flags[..], more].concat()).await.success().stdout;
+        let printed = restore(&agent, backup, &[&flags[..], more].concat()).await.success().stdout;
         assert!(printed.contains("Regaining access"), "{printed}");
     }
     let written: Value = serde_json::from_slice(&std::fs::read(file).expect("keys")).expect("JSON");

@@ -112,11 +112,11 @@ async fn vault_with_every_feature_configured_is_complete_and_restorable() {
     let Some(mut vault) = Vault::start(test, plan).await else { return };
     configure_everything(&vault).await;
     let (_fleet, agent) = enroll_agent(&table(&vault).await).await;
-    let point = back_up_complete(&agent).await;
+    let backup = back_up_complete(&agent).await;
     assert_findings(&agent, &[]).await;
 
     vault.wipe().await;
-    restore(&agent, point, &["--to-vault"]).await.success();
+    restore(&agent, backup, &["--to-vault"]).await.success();
     let header = vault.call("GET", "sys/config/ui/headers/X-Frame-Options", Value::Null).await;
     assert_eq!(header["data"]["value"], "DENY");
     back_up_complete(&agent).await;
@@ -135,23 +135,23 @@ async fn vault_backup_that_0_3_0_marked_as_damaged_is_restorable() {
     let (cli, source) = (fleet.admin_cli(), fleet.scratch("source"));
     let old = cli.with_program(&release.program);
     let mut agent = Agent::enroll_with_cli(old, &fleet, fleet.cluster(), &source, &tables).await;
-    let (point, proof) = back_up(&agent).await;
-    assert_eq!(proof, DAMAGED);
+    let (backup, status) = back_up(&agent).await;
+    assert_eq!(status, DAMAGED);
     agent.cli = cli;
-    let before = show(&agent, point).await;
+    let before = show(&agent, backup).await;
 
     let keys = vault.keys_file();
     let with_keys = ["--to-vault", "--vault-keys", text(&keys)];
     vault.call("DELETE", "secret/metadata/first", Value::Null).await;
-    restore(&agent, point, &[&with_keys[..], &["--include", "secret/first"]].concat())
+    restore(&agent, backup, &[&with_keys[..], &["--include", "secret/first"]].concat())
         .await
         .success();
     vault.wipe().await;
-    let without_keys = restore(&agent, point, &["--to-vault"]).await;
+    let without_keys = restore(&agent, backup, &["--to-vault"]).await;
     without_keys.assert_refused("no keys", Code::KeyMissing, &["--vault-keys"]);
-    restore(&agent, point, &with_keys).await.success();
+    restore(&agent, backup, &with_keys).await.success();
     assert_eq!(vault.get("secret/first").await["is"], "there");
-    assert_eq!(show(&agent, point).await["proofs"], before["proofs"]);
+    assert_eq!(show(&agent, backup).await["proofs"], before["proofs"]);
 }
 
 /// Flips a bit on disk in the entries whose names contain one of `names`.
@@ -196,10 +196,10 @@ async fn vault_damaged_entries_are_named_and_the_rest_is_restorable() {
     damage(&mut vault, &["/rotten", &format!("{team}{}", inner.expect("a version"))]).await;
     vault.put("secret/newer", json!({"is": "there"})).await;
 
-    let (point, proof) = back_up(&agent).await;
-    assert_eq!(proof, DAMAGED);
+    let (backup, status) = back_up(&agent).await;
+    assert_eq!(status, DAMAGED);
     assert_findings(&agent, &["vault-damaged"]).await;
-    let shown = show(&agent, point).await;
+    let shown = show(&agent, backup).await;
     let about = item(&shown, "")["about"].to_string();
     assert!(
         about.contains("legacy/rotten") && about.contains("team/rotten (version 1)"),
@@ -209,13 +209,13 @@ async fn vault_damaged_entries_are_named_and_the_rest_is_restorable() {
     assert!(!agent.log().text().contains("rotten"));
 
     vault.call("DELETE", "legacy/sound", Value::Null).await;
-    let done = restore(&agent, point, &["--to-vault", "--include", "legacy/**"]).await;
+    let done = restore(&agent, backup, &["--to-vault", "--include", "legacy/**"]).await;
     assert_eq!((done.exit, outcome(&done.json(), "legacy/sound")), (6, "created"), "{done:?}");
-    restore(&agent, point, &["--to-vault", "--include", "secret/newer"]).await.success();
+    restore(&agent, backup, &["--to-vault", "--include", "secret/newer"]).await.success();
 
     // The second accident: the Vault is lost before anyone has repaired it.
     vault.wipe().await;
-    let done = restore(&agent, point, &["--to-vault"]).await;
+    let done = restore(&agent, backup, &["--to-vault"]).await;
     assert_eq!((done.exit, outcome(&done.json(), "legacy/rotten")), (6, "failed"), "{done:?}");
     assert_eq!(vault.get("secret/newer").await["is"], "there");
     let damaged = ["--include", "legacy/rotten", "--include", "team/rotten"];
@@ -248,7 +248,7 @@ async fn vault_snapshot_that_cannot_start_is_not_uploaded() {
     let (file, keys) =
         (vault.path("a.snap"), vault.file("keys", &hex::encode(synthetic::UNSEAL_KEY)));
     std::fs::write(&file, synthetic::archive(records)).expect("a file can be made");
-    let (cli, file, keys) = (Cli::without_operator(), text(&file), text(&keys));
+    let (cli, file, keys) = (Cli::without_user(), text(&file), text(&keys));
     let target = ["--to-vault", "--vault-address", &vault.address(0), "--vault-keys", keys];
     let done = cli.run(&[&["restore", "--from", file][..], &target].concat()).await;
     done.assert_refused("no auth table", Code::Damaged, &["would not start", "core/auth"]);

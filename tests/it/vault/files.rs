@@ -31,7 +31,7 @@ fn each(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
 }
 
 async fn run_as(is_json: bool, directory: &Path, arguments: &[&str]) -> CliOutput {
-    let cli = Cli::without_operator();
+    let cli = Cli::without_user();
     let mut command = if is_json { cli.command(arguments) } else { cli.table_command(arguments) };
     command.current_dir(directory);
     Cli::finish(command).await
@@ -279,7 +279,7 @@ async fn consul_snapshot_files_match_api_for_every_key() {
             for (name, key) in each(&expected["kv"]) {
                 let got = run(&set, &["consul", "get", file, name]).await.success().json();
                 each(key).for_each(|(field, value)| assert_eq!(got[field], *value, "{name}"));
-                let raw = Cli::without_operator()
+                let raw = Cli::without_user()
                     .table_command(&["consul", "get", file, name])
                     .current_dir(&set)
                     .output();

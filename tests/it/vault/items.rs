@@ -67,10 +67,10 @@ async fn vault_policies_roles_and_identities_restore_individually() {
     post(&staff, json!({"member_entity_ids": [entity["id"]], "member_group_ids": [group["id"]]}))
         .await;
     post("identity/group-alias", alias(&post(&sso, json!({"type": "external"})).await["id"])).await;
-    let point = back_up_complete(&agent).await;
+    let backup = back_up_complete(&agent).await;
     let into = async |patterns: &[&str], flags: &[&str]| {
         let patterns: Vec<&str> = patterns.iter().flat_map(|of| ["--include", *of]).collect();
-        restore(&agent, point, &[&["--to-vault"], &patterns[..], flags].concat()).await
+        restore(&agent, backup, &[&["--to-vault"], &patterns[..], flags].concat()).await
     };
 
     post(policy, json!({"policy": POLICY.replace("read", "sudo")})).await;
@@ -78,13 +78,13 @@ async fn vault_policies_roles_and_identities_restore_individually() {
         vault.call("DELETE", path, Value::Null).await;
     }
     let later = back_up_complete(&agent).await;
-    let [old, new] = [point, later].map(|number| format!("{}@{number}", agent.cluster));
+    let [old, new] = [backup, later].map(|number| format!("{}@{number}", agent.cluster));
     let shown =
         run_with_kek(&agent, &["backup", "diff", &old, &new, "--full"]).await.success().stdout;
     assert!(shown.contains("sudo") && shown.contains(&admins), "{shown}");
 
     let [old, new] = [fleet.scratch("old"), fleet.scratch("new")];
-    for (number, directory) in [(point, &old), (later, &new)] {
+    for (number, directory) in [(backup, &old), (later, &new)] {
         restore(&agent, number, &["--to", text(directory)]).await.success();
     }
     let (old, new, keys) = (old.join("vault.snap"), new.join("vault.snap"), vault.keys_file());
@@ -194,7 +194,7 @@ async fn vault_secret_replay_survives_standbys_and_interruptions() {
     vault.call("POST", "pay/metadata/db", json!({"custom_metadata": {"owner": "till"}})).await;
     let get = async |path: &str| vault.call("GET", path, Value::Null).await["data"].take();
     let tuned = get("sys/mounts/pay/tune").await;
-    let point = back_up_complete(&agent).await;
+    let backup = back_up_complete(&agent).await;
 
     let (port, active) = (Port::reserve(), vault.address(0));
     let node = Arc::new(Mutex::new(OpenBaoNode { is_standby: true, ..OpenBaoNode::default() }));
@@ -236,7 +236,7 @@ async fn vault_secret_replay_survives_standbys_and_interruptions() {
     };
 
     vault.call("DELETE", "sys/mounts/pay", Value::Null).await;
-    restore(&agent, point, &arguments).await.success();
+    restore(&agent, backup, &arguments).await.success();
     assert_restored().await;
     assert_eq!(node.lock().unwrap().writes, 0, "all writes go to the active node");
     assert_eq!(get("sys/mounts/pay/tune").await, tuned);
@@ -245,7 +245,7 @@ async fn vault_secret_replay_survives_standbys_and_interruptions() {
     // Behind a load balancer, a lagging node can answer although the active node was found.
     vault.call("DELETE", "pay/metadata/db", Value::Null).await;
     *node.lock().unwrap() = OpenBaoNode { is_failing: true, ..OpenBaoNode::default() };
-    restore(&agent, point, &arguments).await.assert_refused(
+    restore(&agent, backup, &arguments).await.assert_refused(
         "interrupted",
         Code::Partial,
         &["outdated"],
@@ -255,7 +255,7 @@ async fn vault_secret_replay_survives_standbys_and_interruptions() {
             .is_string()
     );
     node.lock().unwrap().is_failing = false;
-    restore(&agent, point, &arguments).await.success();
+    restore(&agent, backup, &arguments).await.success();
     assert_restored().await;
 }
 
@@ -291,7 +291,7 @@ async fn vault_openbao_restore_keeps_settings_and_explains_namespaces() {
     let mut records = openbao_records();
     let snapshot = fixed_snapshot(synthetic::archive(records.clone()));
     let (stub, _fleet, agent) = start_stub_with_agent(snapshot, &[]).await;
-    let point = back_up_complete(&agent).await;
+    let backup = back_up_complete(&agent).await;
 
     // The proxy stores the setting that Vault ignores, by path, and has no namespaces.
     let (port, active) = (Port::reserve(), vault.address(0));
@@ -325,18 +325,18 @@ async fn vault_openbao_restore_keeps_settings_and_explains_namespaces() {
     })
     .await;
     let (address, token) = (format!("http://{}", port.address()), vault.file("root", &vault.root));
-    let into = async |point, path| {
+    let into = async |backup, path| {
         let target = ["--vault-address", &address, "--vault-token-file", text(&token)];
         let selection = ["--to-vault", "--into-other-vault", "--include", path];
-        restore(&agent, point, &[selection, target].concat()).await
+        restore(&agent, backup, &[selection, target].concat()).await
     };
 
-    into(point, "pay/db").await.success();
+    into(backup, "pay/db").await.success();
     assert_eq!(vault.get("pay/db").await["k"], "v");
     let expected = json!({"/v1/pay/config": true, "/v1/pay/metadata/db": true});
     assert_eq!(json!(*settings.lock().unwrap()), expected);
 
-    let missing = into(point, "blue/kv/db").await;
+    let missing = into(backup, "blue/kv/db").await;
     let advice = "the namespace blue/ does not exist; run `bao namespace create blue`";
     assert!(missing.exit != 0 && format!("{missing:?}").contains(advice), "{missing:?}");
 

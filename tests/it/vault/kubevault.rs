@@ -154,7 +154,7 @@ async fn kubevault_needs_its_app_binding_alone_and_restores_keys() {
     put_all(&server, &vault, &vault.address(0)).await;
     let admin = server.kubeconfig("admin");
     let found =
-        Cli::without_operator().json(&["source", "discover", "--kubeconfig", text(&admin)]).await;
+        Cli::without_user().json(&["source", "discover", "--kubeconfig", text(&admin)]).await;
     let pasted = found["applications"][0]["config"].as_str().expect("a table");
     assert_eq!(
         pasted,
@@ -206,9 +206,9 @@ async fn kubevault_needs_its_app_binding_alone_and_restores_keys() {
         put(&server, object).await;
     }
     until_true("the rights count", async || agent.try_backup().await.exit == 0).await;
-    let point = back_up_complete(&agent).await;
+    let backup = back_up_complete(&agent).await;
     assert_findings(&agent, &["vault-cannot-restore", "vault-wipe-out"]).await;
-    let shown = show(&agent, point).await;
+    let shown = show(&agent, backup).await;
     let is_key = |path| item(&shown, path)["secret"].clone();
     assert_eq!(
         ["core/Secret/demo/vault-keys", "core/Secret/demo/vault-backup-token", "keys.json"]
@@ -222,14 +222,14 @@ async fn kubevault_needs_its_app_binding_alone_and_restores_keys() {
     back_up_complete(&agent).await;
     let back = ["--to-vault", "--kubeconfig", text(&admin), "--on-conflict", "overwrite"];
     vault.tap.refuse_restores(true);
-    restore(&agent, point, &back).await.assert_refused(
+    restore(&agent, backup, &back).await.assert_refused(
         "not taken",
         Code::Unavailable,
         &["previous keys"],
     );
     assert_eq!(stored_unseal_keys(&server, PREFIX).await, vault.keys);
     vault.tap.refuse_restores(false);
-    let report = restore(&agent, point, &back).await.success().json();
+    let report = restore(&agent, backup, &back).await.success().json();
     assert_eq!(outcome(&report, "the Secret demo/vault-keys"), "overwritten");
     assert!(server.get(KEYS).await["data"]["other"].is_string());
     vault.keys = stored_unseal_keys(&server, PREFIX).await;
@@ -276,8 +276,8 @@ async fn kubevault_objects_yield_complete_backup_or_finding() {
     ))
     .await;
     server.delete(KEYS).await;
-    let (_, proof) = back_up(&agent).await;
-    assert!(proof.starts_with("unproved intact") && proof.contains("unseal keys"), "{proof}");
+    let (_, status) = back_up(&agent).await;
+    assert!(status.starts_with("unproved intact") && status.contains("unseal keys"), "{status}");
     assert_findings(&agent, &["vault-keys-at-risk", "vault-keys-out-of-reach"]).await;
     put(&server, &objects[3]).await;
     assert_eq!(
@@ -307,7 +307,7 @@ async fn kubevault_objects_yield_complete_backup_or_finding() {
         put(&server, &changed(key, value.into())).await;
         failing_backup(&agent).await.assert_refused(value, Code::InvalidConfig, &[value]);
         assert_findings(&agent, &["out-of-reach", finding]).await;
-        let found = Cli::without_operator()
+        let found = Cli::without_user()
             .json(&["source", "discover", "--kubeconfig", text(&server.kubeconfig("admin"))])
             .await;
         assert!(
@@ -359,12 +359,12 @@ async fn kubevault_with_consul_as_backend_stores_snapshot_and_keys() {
         put(&server, &object).await;
     }
     let (fleet, agent) = enroll_agent(&source(&server, "")).await;
-    let point = back_up_complete(&agent).await;
+    let backup = back_up_complete(&agent).await;
     let out = fleet.scratch("out");
-    restore(&agent, point, &["--to", text(&out)]).await.success();
+    restore(&agent, backup, &["--to", text(&out)]).await.success();
     let [file, keys] = ["consul.snap", "keys.json"].map(|name| out.join(name));
     assert_eq!(
-        Cli::without_operator()
+        Cli::without_user()
             .json(&["vault", "get", text(&file), "secret/first", "--keys", text(&keys)])
             .await["is"],
         "there"
@@ -372,20 +372,20 @@ async fn kubevault_with_consul_as_backend_stores_snapshot_and_keys() {
 
     let admin = server.kubeconfig("admin");
     let to_vault = ["--to-vault", "--kubeconfig", text(&admin), "--on-conflict", "overwrite"];
-    restore(&agent, point, &to_vault).await.assert_refused(
+    restore(&agent, backup, &to_vault).await.assert_refused(
         "the whole state",
         Code::InvalidArgument,
         &["--to-consul"],
     );
     vault.put("secret/first", json!({"is": "newer"})).await;
-    restore(&agent, point, &[&to_vault[..], &["--include", "secret/first"]].concat())
+    restore(&agent, backup, &[&to_vault[..], &["--include", "secret/first"]].concat())
         .await
         .success();
     assert_eq!(vault.get("secret/first").await["is"], "there");
 
     vault.kill(0);
     consul.call("DELETE", "kv/of?recurse", "").await;
-    restore(&agent, point, &["--to-consul", "--on-conflict", "overwrite"]).await.success();
+    restore(&agent, backup, &["--to-consul", "--on-conflict", "overwrite"]).await.success();
     vault.start_node(0).await;
     assert_eq!(vault.seal_status(0).await.expect("it answers")["initialized"], true);
     vault.submit_unseal_keys(0, &vault.keys[..3]).await;
@@ -418,7 +418,7 @@ async fn operations_vault_lost_with_all_its_nodes_and_its_secret() {
     // A Service may route to a standby node.
     put_all(&server, &lost, &lost.address(1 - lost.leader().await)).await;
     let (fleet, agent): (_, Agent) = enroll_agent(&source(&server, "")).await;
-    let (point, root, keys) =
+    let (backup, root, keys) =
         (back_up_complete(&agent).await, lost.root.clone(), lost.keys.clone());
     drop(lost);
     server.delete(KEYS).await;
@@ -432,10 +432,10 @@ async fn operations_vault_lost_with_all_its_nodes_and_its_secret() {
     put(&server, &binding(&fresh.address(0), prefix, "raft")).await;
     let (kek, admin, safety) =
         (kek_flag(&agent), server.kubeconfig("admin"), fleet.scratch("safety"));
-    let (point, nodes) = (format!("{}@{point}", agent.cluster), fresh.addresses().join(","));
+    let (backup, nodes) = (format!("{}@{backup}", agent.cluster), fresh.addresses().join(","));
     let variables = [
         ("CLUSTER", &*agent.cluster),
-        ("POINT", &point),
+        ("POINT", &backup),
         ("DECRYPT", &kek),
         ("FROM", ""),
         ("KUBECONFIG", text(&admin)),

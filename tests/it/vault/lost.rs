@@ -54,11 +54,11 @@ async fn operations_vault_lost_with_auto_unseal_needs_same_key() {
     let keys = json!({"recovery_keys_hex": ["07".repeat(32)], "root_token": lost.root});
     lost.file("init.json", &keys.to_string());
     let (fleet, agent) = enroll_agent(&table).await;
-    let point = back_up_complete(&agent).await;
+    let backup = back_up_complete(&agent).await;
 
     // The Vault is recognized, and a change outside KV version 2 is noticed without decryption.
     lost.put("legacy/later", json!({"is": "there"})).await;
-    restore(&agent, point, &["--to-vault"]).await.assert_refused("a change", Code::Conflict, &[]);
+    restore(&agent, backup, &["--to-vault"]).await.assert_refused("a change", Code::Conflict, &[]);
     fresh.root.clone_from(&lost.root);
     drop(lost);
 
@@ -69,7 +69,7 @@ async fn operations_vault_lost_with_auto_unseal_needs_same_key() {
         let address = vault.address(0);
         let done = restore(
             &agent,
-            point,
+            backup,
             &[&OVERWRITE[..], &["--vault-address", &address], more].concat(),
         )
         .await;
@@ -85,10 +85,10 @@ async fn operations_vault_lost_with_auto_unseal_needs_same_key() {
     service.call("POST", "transit/keys/north/rotate", json!({})).await;
     let (kek, safety, file) =
         (kek_flag(&agent), fleet.scratch("safety").join("new"), fresh.path("keys.json"));
-    let (point, nodes) = (format!("{}@{point}", agent.cluster), fresh.address(0));
+    let (backup, nodes) = (format!("{}@{backup}", agent.cluster), fresh.address(0));
     let variables = [
         ("CLUSTER", &*agent.cluster),
-        ("POINT", &point),
+        ("POINT", &backup),
         ("DECRYPT", &kek),
         ("FROM", ""),
         ("NODES", &nodes),
@@ -174,7 +174,7 @@ async fn operations_vault_lost_after_new_unsealer_initialized() {
         .await;
     put_all(&server, &lost, &lost.address(0)).await;
     let (fleet, agent) = enroll_agent(&source(&server, "")).await;
-    let (point, root) = (back_up_complete(&agent).await, lost.root.clone());
+    let (backup, root) = (back_up_complete(&agent).await, lost.root.clone());
     drop(lost);
 
     // The Secret has been restored, but its keys have the old cluster's prefix.
@@ -187,10 +187,10 @@ async fn operations_vault_lost_after_new_unsealer_initialized() {
 
     let (kek, admin) = (kek_flag(&agent), server.kubeconfig("admin"));
     let safety = fleet.scratch("safety").join("does/not/exist");
-    let (point, nodes) = (format!("{}@{point}", agent.cluster), fresh.addresses().join(","));
+    let (backup, nodes) = (format!("{}@{backup}", agent.cluster), fresh.addresses().join(","));
     let variables = [
         ("CLUSTER", &*agent.cluster),
-        ("POINT", &point),
+        ("POINT", &backup),
         ("DECRYPT", &kek),
         ("FROM", ""),
         ("KUBECONFIG", text(&admin)),
@@ -262,7 +262,7 @@ async fn vault_state_restore_works_behind_per_request_balancer() {
     let plan = VaultClusterOptions { nodes: 2, ..VaultClusterOptions::default() };
     let Some(vault) = Vault::start(test, plan).await else { return };
     let (fleet, agent) = enroll_agent(&table(&vault).await).await;
-    let point = format!("{}@{}", agent.cluster, back_up_complete(&agent).await);
+    let backup = format!("{}@{}", agent.cluster, back_up_complete(&agent).await);
     vault.put("secret/first", json!({"is": "newer"})).await;
     let (port, leader) = (Port::reserve(), vault.leader().await);
     until_true("the standby knows the leader", async || {
@@ -273,7 +273,7 @@ async fn vault_state_restore_works_behind_per_request_balancer() {
     let _balancer = balance(&port, vault.address(1 - leader), vault.address(leader)).await;
     let (address, safety) = (format!("http://{}", port.address()), fleet.scratch("safety"));
     let arguments =
-        ["restore", "--point", &point, "--vault-address", &address, "--safety-dir", text(&safety)];
+        ["restore", "--point", &backup, "--vault-address", &address, "--safety-dir", text(&safety)];
     vault.tap.calls();
     let report =
         run_with_kek(&agent, &[&arguments[..], &OVERWRITE].concat()).await.success().json();
@@ -294,7 +294,7 @@ async fn operations_vault_lost_with_the_coordinators_and_a_private_ca() {
     let tls = format!("ca = {:?}\nserver_name = \"vault.test\"\n", vault.path("ca.pem"));
     let tables = table(&vault).await.replace(&nodes, &balanced) + &tls;
     let mut agent = Agent::enroll_with(&fleet, "harbour", &fleet.scratch("source"), &tables).await;
-    let point = format!("harbour@{}", back_up_complete(&agent).await);
+    let backup = format!("harbour@{}", back_up_complete(&agent).await);
 
     // A Vault with another CA is refused, and the error names the flag.
     let plan = VaultClusterOptions { has_tls: true, ..VaultClusterOptions::default() };
@@ -309,7 +309,7 @@ async fn operations_vault_lost_with_the_coordinators_and_a_private_ca() {
     let nodes = vault.addresses().join(",").replace("127.0.0.1", "localhost");
     let (safety, keys) = (vault.path("safety"), vault.path("keys.json"));
     let mut variables = vec![
-        ("POINT", &*point),
+        ("POINT", &*backup),
         ("NODES", &nodes),
         ("SAFETY", text(&safety)),
         ("KEYS", text(&keys)),

@@ -92,12 +92,12 @@ async fn lose_and_restore(case: &str, seal: &VaultClusterOptions) -> Option<()> 
         fresh.initialize(5, 3).await;
     }
     let (kek, safety, keys) = (kek_flag(&agent), fresh.path("safety"), fresh.path("keys.json"));
-    let (point, nodes) = (format!("{}@{sequence}", agent.cluster), fresh.addresses().join(","));
+    let (backup, nodes) = (format!("{}@{sequence}", agent.cluster), fresh.addresses().join(","));
     let (token, messages) = (fresh.file("root", &fresh.root), fresh.path("messages"));
     let profile = fresh.file("profile", &format!("exec 2> >(tee {messages:?} >&2)\n"));
     let variables = [
         ("CLUSTER", &*agent.cluster),
-        ("POINT", &point),
+        ("POINT", &backup),
         ("DECRYPT", &kek),
         ("FROM", ""),
         ("NODES", &nodes),

@@ -38,10 +38,10 @@ async fn vault_full_restore_plan_lists_every_change() {
         vault.file("secret-id", secret_id)
     );
     let (_fleet, agent) = enroll_agent(&sources).await;
-    let (point, root) = (back_up(&agent).await.0, vault.file("root", &vault.root));
+    let (backup, root) = (back_up(&agent).await.0, vault.file("root", &vault.root));
     let run = async |source: &str, more: &[&str]| {
         let target = ["--to-vault", "--vault-token-file", text(&root), "--source", source];
-        restore(&agent, point, &[&target[..], more].concat()).await
+        restore(&agent, backup, &[&target[..], more].concat()).await
     };
     let plan = async |source: &str, more: &[&str]| run(source, more).await.success().json();
 

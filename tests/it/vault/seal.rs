@@ -21,7 +21,7 @@ use crate::vault::backup::{
 /// Runs `strongroom vault` in `directory`. `line` is split at spaces, and `more` is not.
 async fn run(directory: &Path, line: &str, more: &[&str], env: &[(&str, &str)]) -> CliOutput {
     let words = ["vault"].into_iter().chain(line.split(' ')).chain(more.iter().copied());
-    let mut command = Cli::without_operator().command(&words.collect::<Vec<_>>());
+    let mut command = Cli::without_user().command(&words.collect::<Vec<_>>());
     command.current_dir(directory).envs(env.iter().copied());
     Cli::finish(command).await
 }
@@ -96,18 +96,18 @@ async fn vault_seal_transit_decrypts_files_backups_and_restores() {
     let policy =
         |verb: &str| json!({"policy": format!("path \"a\" {{ capabilities = [{verb:?}] }}")});
     vault.call("POST", "sys/policies/acl/shop", policy("read")).await;
-    let point = back_up_complete(&agent).await;
-    assert_ne!(item(&show(&agent, point).await, "secret/first"), Value::Null);
+    let backup = back_up_complete(&agent).await;
+    assert_ne!(item(&show(&agent, backup).await, "secret/first"), Value::Null);
     vault.call("DELETE", "secret/metadata/first", Value::Null).await;
     let secret = ["--to-vault", "--include", "secret/first", "--seal-config", text(&config)];
-    let refused = restore(&agent, point, &secret[..3]).await;
+    let refused = restore(&agent, backup, &secret[..3]).await;
     refused.assert_refused("no seal key", Code::KeyMissing, &["--seal-config"]);
-    restore(&agent, point, &secret[3..]).await.assert_refused(
+    restore(&agent, backup, &secret[3..]).await.assert_refused(
         "no target",
         Code::InvalidArgument,
         &[],
     );
-    restore(&agent, point, &secret).await.success();
+    restore(&agent, backup, &secret).await.success();
     assert_eq!(vault.get("secret/first").await["is"], "there");
     let find = ["find", "secret/first", "--cluster", &agent.cluster, secret[3], secret[4]];
     let found = run_with_kek(&agent, &find).await.success().json();
@@ -118,7 +118,7 @@ async fn vault_seal_transit_decrypts_files_backups_and_restores() {
     service.call("POST", "transit/keys/unseal/rotate", json!({})).await;
     vault.call("POST", "sys/policies/acl/shop", policy("sudo")).await;
     let later = back_up_complete(&agent).await;
-    let [old, new] = [point, later].map(|number| format!("{}@{number}", agent.cluster));
+    let [old, new] = [backup, later].map(|number| format!("{}@{number}", agent.cluster));
     let (seal, cluster) = (["--seal-config", text(&config)], agent.cluster.to_string());
     for command in [
         format!("backup diff {old} {new}"),
@@ -158,10 +158,10 @@ async fn vault_seal_transit_decrypts_files_backups_and_restores() {
     assert_eq!(vault.get("secret/first").await["is"], "there");
 
     vault.file("seal.conf", &stanza("unseal", "token = \"expired\""));
-    let (_, proof) = back_up(&agent).await;
-    assert!(proof.starts_with("unproved"), "{proof}");
+    let (_, status) = back_up(&agent).await;
+    assert!(status.starts_with("unproved"), "{status}");
     assert_findings(&agent, &["vault-seal-failed"]).await;
-    let full = restore(&agent, point, &["--to-vault", "--seal-config", text(&config)]).await;
+    let full = restore(&agent, backup, &["--to-vault", "--seal-config", text(&config)]).await;
     full.assert_refused("a full restore", Code::PermissionDenied, &[]);
 
     service.kill(0);

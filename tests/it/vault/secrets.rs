@@ -35,9 +35,9 @@ async fn vault_secrets_restore_individually_without_touching_others() {
     }
     vault.call("DELETE", "secret/data/shop/gone", Value::Null).await;
     vault.call("POST", "secret/config", json!({"max_versions": 30})).await;
-    let point = back_up_complete(&agent).await;
+    let backup = back_up_complete(&agent).await;
     let into = async |arguments: &[&str]| {
-        restore(&agent, point, &[&["--to-vault"], arguments].concat()).await
+        restore(&agent, backup, &[&["--to-vault"], arguments].concat()).await
     };
 
     for path in ["shop/db", "shop/a b%3F%23%25ü"] {
@@ -175,7 +175,7 @@ async fn vault_secrets_written_after_planning_are_not_overwritten() {
     let Some((vault, _fleet, agent)) = start_vault(test).await else { return };
     let paths = ["secret/first", "legacy/first"];
     vault.put(paths[1], json!({"is": "there"})).await;
-    let point = back_up_complete(&agent).await;
+    let backup = back_up_complete(&agent).await;
     for (path, in_api) in paths.into_iter().zip(["secret/data/first", "legacy/first"]) {
         vault.put(path, json!({"is": "newer"})).await;
         let read = vault.tap.intercept_read(in_api);
@@ -185,7 +185,7 @@ async fn vault_secrets_written_after_planning_are_not_overwritten() {
             flowing.forward_all().await;
         };
         let arguments = ["--to-vault", "--include", path, "--on-conflict", "overwrite"];
-        let (done, ()) = futures::future::join(restore(&agent, point, &arguments), writing).await;
+        let (done, ()) = futures::future::join(restore(&agent, backup, &arguments), writing).await;
         done.assert_refused(path, Code::Partial, &["modified"]);
         assert_eq!(vault.get(path).await["is"], "newest");
     }
@@ -213,9 +213,9 @@ async fn vault_secrets_keep_versions_and_settings_or_report_loss() {
     for number in 1..=3 {
         vault.put("secret/app/db", json!({"is": number})).await;
     }
-    let point = back_up_complete(&agent).await;
+    let backup = back_up_complete(&agent).await;
     let into = async |arguments: &[&str]| {
-        restore(&agent, point, &[&["--to-vault"], arguments].concat()).await
+        restore(&agent, backup, &[&["--to-vault"], arguments].concat()).await
     };
     let all = ["--include", "secret/**"];
     assert_eq!(into(&all).await.success().json()["changed"], false);
@@ -264,7 +264,7 @@ async fn vault_secrets_keep_versions_and_settings_or_report_loss() {
     );
 
     let files =
-        restore(&agent, point, &["--to", text(&fleet.scratch("out")), "--include", "secret/app"])
+        restore(&agent, backup, &["--to", text(&fleet.scratch("out")), "--include", "secret/app"])
             .await;
     files.assert_refused("a secret into a directory", Code::NothingMatches, &["--to-vault"]);
     into(&["--include", "vault.snap"]).await.assert_refused(
@@ -282,7 +282,7 @@ async fn vault_restores_are_undone_at_the_address_in_the_journal() {
     for path in paths {
         vault.put(path, json!({"is": "old"})).await;
     }
-    let point = back_up_complete(&agent).await;
+    let backup = back_up_complete(&agent).await;
     for path in ["secret/metadata/created", "legacy/created", "legacy/edited"] {
         vault.call("DELETE", path, Value::Null).await;
     }
@@ -296,7 +296,7 @@ async fn vault_restores_are_undone_at_the_address_in_the_journal() {
     let (full, overwrite) =
         (["--to-vault", "--on-conflict", "overwrite"], ["--on-conflict", "overwrite"]);
     let some = [&full[..], &["--include", "secret/**", "--include", "legacy/**"]].concat();
-    let report = restore(&agent, point, &some).await.success().json();
+    let report = restore(&agent, backup, &some).await.success().json();
     for path in ["secret/a/b", "legacy/edited"] {
         vault.put(path, json!({"is": "edited"})).await;
     }
@@ -308,7 +308,7 @@ async fn vault_restores_are_undone_at_the_address_in_the_journal() {
     assert_eq!(undo(&agent, &report, &overwrite).await.success().json()["state"], "undone");
     assert_eq!(state().await, "new new - - -");
 
-    let report = restore(&agent, point, &full).await.success().json();
+    let report = restore(&agent, backup, &full).await.success().json();
     vault.put("secret/a", json!({"is": "later"})).await;
     undo(&agent, &report, &[]).await.assert_refused("full", Code::Conflict, &["later writes"]);
     assert_eq!(state().await, "later old old old old");

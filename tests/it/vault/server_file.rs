@@ -12,7 +12,7 @@ use crate::vault::backup::outcome;
 const OVERWRITE: [&str; 2] = ["--on-conflict", "overwrite"];
 
 async fn run(parts: &[&[&str]]) -> CliOutput {
-    Cli::without_operator().run(&parts.concat()).await
+    Cli::without_user().run(&parts.concat()).await
 }
 
 #[tests::second_tier]

@@ -53,7 +53,7 @@ async fn vault_that_is_not_ready_delays_no_other_source() {
     });
 
     let shown = show(&agent, sequence).await;
-    let states = shown["proofs"].as_array().unwrap().iter().map(|proof| &proof["state"]);
+    let states = shown["proofs"].as_array().unwrap().iter().map(|status| &status["state"]);
     assert_eq!(states.collect::<Vec<_>>(), ["proved"; 3], "{}", agent.log().tail());
     assert!(!item(&shown, "secret/late").is_null(), "{shown}");
 }

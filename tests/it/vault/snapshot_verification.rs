@@ -66,9 +66,9 @@ async fn vault_backups_contain_every_write_despite_leader_faults() {
             vault.put(&canary, json!({"round": round})).await;
             let before = [acknowledged.lock().expect("whole").clone(), vec![canary]].concat();
             let (flowing, _) = (vault.tap.intercept_snapshot(), vault.tap.calls());
-            let (point, leader) =
+            let (backup, leader) =
                 join(back_up_complete(&agent), disrupt_leader(&mut vault, flowing, fault)).await;
-            let shown = show(&agent, point).await;
+            let shown = show(&agent, backup).await;
             let has: std::collections::HashSet<&str> = shown["contents"]
                 .as_array()
                 .expect("contents")
@@ -77,7 +77,7 @@ async fn vault_backups_contain_every_write_despite_leader_faults() {
                 .collect();
             let lacking: Vec<&String> =
                 before.iter().filter(|path| !has.contains(path.as_str())).collect();
-            assert!(lacking.is_empty(), "round {round}: point {point} lacks {lacking:?}");
+            assert!(lacking.is_empty(), "round {round}: point {backup} lacks {lacking:?}");
             again[fault] += u64::from(vault.tap.calls().len() > 1);
             // A node that was paused may still claim to be the leader, and the next round would
             // then pause the wrong node.
@@ -203,15 +203,13 @@ async fn vault_snapshots_are_retried_after_truncation_stall_or_rekey() {
         // The send fails if the rekey took so long that the agent timed out and retried.
         let _ = flowing.to.send(Ok(archive)).await;
     };
-    let (point, ()) = join(back_up_complete(&agent), rekeying).await;
-    assert_ne!(item(&show(&agent, point).await, "")["about"], old);
+    let (backup, ()) = join(back_up_complete(&agent), rekeying).await;
+    assert_ne!(item(&show(&agent, backup).await, "")["about"], old);
     let out = agent.directory().join("out");
-    restore(&agent, point, &["--to", text(&out)]).await.success();
+    restore(&agent, backup, &["--to", text(&out)]).await.success();
     let [file, keys] = [out.join("vault.snap"), vault.path("init.json")];
     assert_eq!(
-        Cli::without_operator()
-            .json(&["vault", "verify", text(&file), "--keys", text(&keys)])
-            .await["proof"],
+        Cli::without_user().json(&["vault", "verify", text(&file), "--keys", text(&keys)]).await["proof"],
         "proved"
     );
 }
@@ -316,8 +314,8 @@ async fn vault_memory_is_bounded_and_increments_are_small() {
     back_up_complete(&agent).await;
     let seconds = began.elapsed().as_secs_f32();
     edition.store(1, Ordering::Relaxed);
-    let point = back_up_complete(&agent).await;
-    let added = show(&agent, point).await["added_bytes"].as_u64().expect("bytes");
+    let backup = back_up_complete(&agent).await;
+    let added = show(&agent, backup).await["added_bytes"].as_u64().expect("bytes");
     let status =
         std::fs::read_to_string(format!("/proc/{}/status", agent.process_id())).expect("it runs");
     let peak = status.lines().find_map(|line| {

@@ -11,8 +11,8 @@ use crate::vault::backup::{
     back_up_complete, enroll_agent, outcome, restore, restore_safety, start_vault, table,
 };
 
-async fn overwrite(agent: &Agent, point: u64, more: &[&str]) -> CliOutput {
-    restore(agent, point, &[&["--to-vault", "--on-conflict", "overwrite"], more].concat()).await
+async fn overwrite(agent: &Agent, backup: u64, more: &[&str]) -> CliOutput {
+    restore(agent, backup, &[&["--to-vault", "--on-conflict", "overwrite"], more].concat()).await
 }
 
 fn write_requests(vault: &Vault) -> Vec<String> {
@@ -23,22 +23,22 @@ fn write_requests(vault: &Vault) -> Vec<String> {
 async fn vault_state_restore_forces_only_for_older_keys() {
     let test = "vault_state_restore_forces_only_for_older_keys";
     let Some((mut vault, _fleet, agent)) = start_vault(test).await else { return };
-    let point = back_up_complete(&agent).await;
+    let backup = back_up_complete(&agent).await;
     vault.put("secret/first", json!({"is": "newer"})).await;
     vault.put("legacy/later", json!({"is": "there"})).await;
 
-    restore(&agent, point, &["--to-vault"]).await.assert_refused(
+    restore(&agent, backup, &["--to-vault"]).await.assert_refused(
         "not told to overwrite",
         Code::Conflict,
         &["vault.snap"],
     );
-    let diff = overwrite(&agent, point, &["--diff"]).await.success().json();
+    let diff = overwrite(&agent, backup, &["--diff"]).await.success().json();
     assert_eq!(
         diff["diff"][0]["changes"].as_array().expect("changes")[1..],
         ["legacy/later: not in the backup", "secret/first: differs"]
     );
     let weak = vault.file("weak", &vault.token("sample", SAMPLE_POLICY).await);
-    overwrite(&agent, point, &["--vault-token-file", text(&weak)]).await.assert_refused(
+    overwrite(&agent, backup, &["--vault-token-file", text(&weak)]).await.assert_refused(
         "the sample policy",
         Code::PermissionDenied,
         &["`update`"],
@@ -46,7 +46,7 @@ async fn vault_state_restore_forces_only_for_older_keys() {
     assert_eq!(write_requests(&vault), [""; 0]);
 
     // Restore with the token that took the backup.
-    let report = overwrite(&agent, point, &["--vault-token-file", text(&vault.path("token"))])
+    let report = overwrite(&agent, backup, &["--vault-token-file", text(&vault.path("token"))])
         .await
         .success()
         .json();
@@ -68,16 +68,16 @@ async fn vault_state_restore_forces_only_for_older_keys() {
 
     let older = vault.rekey().await;
     let _ = write_requests(&vault);
-    overwrite(&agent, point, &[]).await.assert_refused(
+    overwrite(&agent, backup, &[]).await.assert_refused(
         "keys that go nowhere",
         Code::KeyMissing,
         &["next restart", "--keys-to"],
     );
-    let taken = overwrite(&agent, point, &["--keys-to", text(&vault.keys_file())]).await;
+    let taken = overwrite(&agent, backup, &["--keys-to", text(&vault.keys_file())]).await;
     taken.assert_refused("over the newer keys", Code::AlreadyExists, &["init.json"]);
     let file = vault.path("older.json");
     assert_eq!(
-        overwrite(&agent, point, &["--keys-to", text(&file)]).await.success().json()["report"]["forced"],
+        overwrite(&agent, backup, &["--keys-to", text(&file)]).await.success().json()["report"]["forced"],
         true
     );
     assert_eq!(write_requests(&vault), ["POST snapshot-force"]);
@@ -88,7 +88,7 @@ async fn vault_state_restore_forces_only_for_older_keys() {
     // A sealed Vault is unsealed first, so that its contents can be saved to a safety file.
     vault.kill(0);
     vault.start_node(0).await;
-    let report = overwrite(&agent, point, &[]).await.success().json();
+    let report = overwrite(&agent, backup, &[]).await.success().json();
     assert!(report["report"]["safety_file"].is_string());
     assert_eq!(vault.get("secret/first").await["is"], "there");
 }
@@ -105,9 +105,9 @@ async fn vault_state_restore_needs_flag_only_for_other_vault() {
         return;
     };
     let (_fleet, agent) = enroll_agent(&table(&lost).await).await;
-    let (point, root) = (back_up_complete(&agent).await, lost.root.clone());
+    let (backup, root) = (back_up_complete(&agent).await, lost.root.clone());
     drop(lost);
-    overwrite(&agent, point, &[]).await.assert_refused(
+    overwrite(&agent, backup, &[]).await.assert_refused(
         "nobody is there",
         Code::Unavailable,
         &["--vault-address"],
@@ -120,27 +120,27 @@ async fn vault_state_restore_needs_flag_only_for_other_vault() {
         let (address, keys) = (other.address(0), other.keys_file());
         let there = ["--vault-address", &address, "--vault-keys", text(&keys)];
         for more in [&[][..], &["--include", "secret/first"]] {
-            let done = overwrite(&agent, point, &[&there[..], more].concat()).await;
+            let done = overwrite(&agent, backup, &[&there[..], more].concat()).await;
             done.assert_refused("another Vault", Code::WrongCluster, &["--into-other-vault"]);
         }
         let meant = [&there[..], &["--into-other-vault"]].concat();
         if shares == 1 {
-            overwrite(&agent, point, &meant).await.assert_refused(
+            overwrite(&agent, backup, &meant).await.assert_refused(
                 "other counts",
                 Code::Conflict,
                 &["1 of 1"],
             );
-            overwrite(&agent, point, &[&meant[..], &["--include", "secret/first"]].concat())
+            overwrite(&agent, backup, &[&meant[..], &["--include", "secret/first"]].concat())
                 .await
                 .success();
         } else {
             // The undo returns the spare to its own state, which the backup's token cannot open.
-            let report = overwrite(&agent, point, &meant).await.success().json();
+            let report = overwrite(&agent, backup, &meant).await.success().json();
             crate::vault::backup::undo(&agent, &report, &["--on-conflict", "overwrite"])
                 .await
                 .success();
             assert!(other.get("secret/first").await.is_null());
-            overwrite(&agent, point, &meant).await.success();
+            overwrite(&agent, backup, &meant).await.success();
             other.root.clone_from(&root);
         }
         assert_eq!(other.get("secret/first").await["is"], "there");
@@ -152,10 +152,10 @@ async fn vault_state_restore_needs_flag_only_for_other_vault() {
             .await
             .expect("it started once");
     let there = ["--to-vault", "--vault-address", &fresh.addresses().join(",")];
-    restore(&agent, point, &[&there[..], &["--dry-run"]].concat()).await.success();
+    restore(&agent, backup, &[&there[..], &["--dry-run"]].concat()).await.success();
     assert_eq!(fresh.seal_status(0).await.expect("it answers")["initialized"], false);
     fresh.tap.refuse_restores(true);
-    restore(&agent, point, &there).await.assert_refused(
+    restore(&agent, backup, &there).await.assert_refused(
         "too slow",
         Code::Unavailable,
         &["http_read_timeout"],
@@ -167,7 +167,7 @@ async fn vault_state_restore_needs_flag_only_for_other_vault() {
     fresh.kill(0);
     fresh.start_node(0).await;
     assert_eq!(
-        outcome(&restore(&agent, point, &there).await.success().json(), "vault.snap"),
+        outcome(&restore(&agent, backup, &there).await.success().json(), "vault.snap"),
         "created"
     );
     assert_eq!(fresh.seal_status(1).await.expect("it answers")["sealed"], false);

@@ -21,7 +21,7 @@ const DEADLINE: Duration = Duration::from_secs(300);
 /// Runs CLI commands with a user's directory (`--user-dir`).
 #[derive(Debug, Clone)]
 pub struct Cli {
-    operator: Option<PathBuf>,
+    user_dir: Option<PathBuf>,
     program: Option<PathBuf>,
 }
 
@@ -59,13 +59,13 @@ pub fn clear_inherited_env(command: &mut Command) {
 
 impl Cli {
     /// Creates a runner with no user directory.
-    pub const fn without_operator() -> Self {
-        Self { operator: None, program: None }
+    pub const fn without_user() -> Self {
+        Self { user_dir: None, program: None }
     }
 
     /// Creates a runner for an existing user directory.
-    pub fn with_operator_dir(directory: &Path) -> Self {
-        Self { operator: Some(directory.to_owned()), program: None }
+    pub fn with_user_dir(directory: &Path) -> Self {
+        Self { user_dir: Some(directory.to_owned()), program: None }
     }
 
     /// Returns a runner for the same user that runs a different build of the product.
@@ -90,7 +90,7 @@ impl Cli {
             tls.key.display()
         );
         std::fs::write(directory.join("operator.toml"), text).expect("a file can be made");
-        Self { operator: Some(directory.to_owned()), program: None }
+        Self { user_dir: Some(directory.to_owned()), program: None }
     }
 
     /// Builds a command with JSON output.
@@ -107,8 +107,8 @@ impl Cli {
         let mut command = Command::new(self.program());
         clear_inherited_env(&mut command);
         command.args(["--output", output]);
-        if let Some(operator) = &self.operator {
-            command.arg("--operator-dir").arg(operator);
+        if let Some(user_dir) = &self.user_dir {
+            command.arg("--operator-dir").arg(user_dir);
         }
         command.args(arguments);
         command

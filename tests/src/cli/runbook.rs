@@ -65,7 +65,7 @@ pub struct Runbook {
     /// Blocks that have not run yet.
     blocks: VecDeque<RunbookBlock>,
     bin: PathBuf,
-    operator: PathBuf,
+    user_dir: PathBuf,
     /// Host directories with the PID files of the processes that the page started.
     hosts: Vec<PathBuf>,
 }
@@ -89,12 +89,12 @@ impl Runbook {
         // Tests that share a fleet may run the same page.
         let directory = tempfile::tempdir_in(fleet.scratch(&format!("runbook-{page}")));
         let directory = directory.expect("a directory can be made").keep();
-        let operator = directory.join("operator");
-        let admin = fleet.operator(proto::identity::Role::Admin);
-        std::fs::create_dir_all(&operator).expect("a directory can be made");
+        let user_dir = directory.join("operator");
+        let admin = fleet.user(proto::identity::Role::Admin);
+        std::fs::create_dir_all(&user_dir).expect("a directory can be made");
         // If all coordinators are lost, there are no addresses to list.
         if !addresses.is_empty() {
-            let _ = Cli::for_fleet(&operator, addresses, admin.files());
+            let _ = Cli::for_fleet(&user_dir, addresses, admin.files());
         }
         let bin = directory.join("bin");
         std::fs::create_dir_all(&bin).expect("a directory can be made");
@@ -102,7 +102,7 @@ impl Runbook {
         let blocks = blocks(&text);
         assert!(!blocks.is_empty(), "{page} has no block of commands");
         let (page, all) = (page.to_owned(), blocks.clone());
-        Self { page, all, blocks, bin, operator, hosts: Vec::new() }
+        Self { page, all, blocks, bin, user_dir, hosts: Vec::new() }
     }
 
     /// Opens a page that sets up its own hosts. Panics like [`Runbook::open`].
@@ -115,9 +115,9 @@ impl Runbook {
         install_tools(&bin);
         let blocks = blocks(&text);
         assert!(!blocks.is_empty(), "{page} has no block of commands");
-        let operator = directory.join("operator");
+        let user_dir = directory.join("operator");
         let (page, all) = (page.to_owned(), blocks.clone());
-        Self { page, all, blocks, bin, operator, hosts: Vec::new() }
+        Self { page, all, blocks, bin, user_dir, hosts: Vec::new() }
     }
 
     /// Runs the next block on a host that is only a directory, which holds its `systemctl` state
@@ -150,8 +150,8 @@ impl Runbook {
     }
 
     /// Returns the path of the admin's `operator.toml`.
-    pub fn operator_file(&self) -> PathBuf {
-        self.operator.join("operator.toml")
+    pub fn user_file(&self) -> PathBuf {
+        self.user_dir.join("operator.toml")
     }
 
     /// Returns the next block. Panics if there is none.
@@ -198,7 +198,7 @@ impl Runbook {
         clear_inherited_env(&mut command);
         let path = std::env::var("PATH").unwrap_or_default();
         command.env("PATH", format!("{}:{path}", self.bin.display()));
-        command.env("STRONGROOM_USER_DIR", &self.operator);
+        command.env("STRONGROOM_USER_DIR", &self.user_dir);
         command.env("RUNBOOK_UNITS", units());
         if let Some(node) = node {
             self.hosts.push(node.directory().to_owned());
@@ -232,7 +232,7 @@ impl Runbook {
             all: blocks.clone(),
             blocks,
             bin: self.bin.clone(),
-            operator: self.operator.clone(),
+            user_dir: self.user_dir.clone(),
             hosts: Vec::new(),
         }
     }

@@ -233,17 +233,17 @@ pub async fn recover(every: usize) -> CrashPointTally {
         async || {
             std::fs::remove_dir_all(&data).expect("removed");
             copy_tree(&kept, &data);
-            Cli::without_operator().command(&arguments)
+            Cli::without_user().command(&arguments)
         },
         async |_: Option<&TracedStep>| {
-            let done = Cli::without_operator().run(&arguments).await.success().json();
+            let done = Cli::without_user().run(&arguments).await.success().json();
             assert_eq!(done["node_id"], 1, "{done}");
         },
     )
     .await;
     fleet.start_node(1).await;
-    let points = fleet.admin_cli().json(&["backup", "list"]).await;
-    assert!(points.to_string().contains("harbour"), "{points}");
+    let backups = fleet.admin_cli().json(&["backup", "list"]).await;
+    assert!(backups.to_string().contains("harbour"), "{backups}");
     tally
 }
 
@@ -330,9 +330,9 @@ pub async fn coordinator(steps: &[(&str, usize)]) -> CrashPointTally {
         fleet.caught_up(3).await;
         assert_all_bundles_intact(&fleet, 3, &format!("killed before {name:?}, {count}")).await;
     }
-    let points = fleet.admin_cli().json(&["backup", "list", "--cluster", "harbour"]).await;
-    let points = points.as_array().map_or(0, Vec::len) as u64;
-    assert_eq!(points, newest, "every point that was acknowledged is there");
+    let backups = fleet.admin_cli().json(&["backup", "list", "--cluster", "harbour"]).await;
+    let backups = backups.as_array().map_or(0, Vec::len) as u64;
+    assert_eq!(backups, newest, "every point that was acknowledged is there");
     let to = fleet.scratch("restored").join("tree");
     agent.restore(&[], &to).await.success().json();
     assert_same(&Tree::read(&source), &Tree::read(&to));

@@ -211,10 +211,13 @@ impl MaliciousCoordinator {
 
     /// Acknowledges all later commits without forwarding them.
     pub fn swallow_commits(&self) {
-        self.respond("CommitPoint", |v1::CommitPointRequest { sequence, proofs, .. }| {
-            let point = v1::Point { sequence, proofs, ..Default::default() };
-            Some(Ok(v1::CommitPointResponse { point: Some(point), ..Default::default() }))
-        });
+        self.respond(
+            "CommitPoint",
+            |v1::CommitPointRequest { sequence, proofs: source_statuses, .. }| {
+                let backup = v1::Point { sequence, proofs: source_statuses, ..Default::default() };
+                Some(Ok(v1::CommitPointResponse { point: Some(backup), ..Default::default() }))
+            },
+        );
     }
 
     /// Serves these forged bundles in addition to the real ones.

@@ -177,7 +177,7 @@ impl BootstrappedFleet {
         let keys = directory.path().join("keys");
         let seed = keys.join("recovery.key");
         let [key, init, out, seed_file] = ["key", "init", "--out", "--seed-file"].map(OsStr::new);
-        let made = Cli::without_operator()
+        let made = Cli::without_user()
             .run(&[key, init, out, keys.as_ref(), seed_file, seed.as_ref()])
             .await;
         let _ = made.success();
@@ -202,20 +202,20 @@ impl BootstrappedFleet {
     }
 
     /// Returns the first user's directory.
-    pub fn operator(&self) -> PathBuf {
+    pub fn user_dir(&self) -> PathBuf {
         self.hosts[0].directory().join("operator")
     }
 
     /// Returns the first user's TLS files.
     pub fn admin(&self) -> TlsFiles {
-        let at = |name: &str| self.operator().join(name);
+        let at = |name: &str| self.user_dir().join(name);
         TlsFiles { ca: at("ca.pem"), certificate: at("operator.pem"), key: at("operator.key") }
     }
 
     /// Runs a CLI command on a host as the first user.
     pub async fn run_as_admin(&self, host: usize, arguments: &[&str]) -> CliOutput {
         let mut command = self.hosts[host].command(&["--operator-dir"]);
-        command.arg(self.operator()).args(arguments);
+        command.arg(self.user_dir()).args(arguments);
         Cli::finish(command).await
     }
 

@@ -96,7 +96,7 @@ pub struct Fleet {
     settings: TestFleetSettings,
     directory: TestDirectory,
     /// Number of user certificates issued.
-    operators: AtomicU64,
+    users: AtomicU64,
 }
 
 impl Fleet {
@@ -139,7 +139,7 @@ impl Fleet {
                 pki.issue(&format!("node-{}", node.id), Who::Coordinator(NodeId::new(node.id)));
             node.write_config(id, &recovery.public(), &tls, &addresses, &settings);
         }
-        Self { id, recovery, pki, nodes, settings, directory, operators: AtomicU64::new(0) }
+        Self { id, recovery, pki, nodes, settings, directory, users: AtomicU64::new(0) }
     }
 
     /// Adds a node, starts it in join mode with an empty data directory, and returns its ID.
@@ -155,7 +155,7 @@ impl Fleet {
         let seeds: Vec<String> =
             self.nodes.iter().filter(|node| node.is_running()).map(Node::address).collect();
         self.prepare_node(id, &seeds);
-        let admin = self.operator(Role::Admin);
+        let admin = self.user(Role::Admin);
         let request = v1::AddNodeRequest {
             write_id: Some(admin.write_id()),
             name: format!("coordinator-{id}"),
@@ -189,7 +189,7 @@ impl Fleet {
     pub fn admin_cli(&self) -> Cli {
         let addresses: Vec<String> =
             self.nodes.iter().filter(|node| node.is_running()).map(Node::address).collect();
-        let admin = self.operator(Role::Admin);
+        let admin = self.user(Role::Admin);
         Cli::for_fleet(&self.scratch("admin"), &addresses, admin.files())
     }
 
@@ -249,7 +249,7 @@ impl Fleet {
 
     /// Waits until every running node answers a linearizable read.
     pub async fn ready(&mut self) {
-        let admin = self.operator(Role::Admin);
+        let admin = self.user(Role::Admin);
         for id in 1..=self.settings.coordinators {
             if self.node(id).is_running() {
                 self.wait_until_serving(&admin, id).await;
@@ -315,7 +315,7 @@ impl Fleet {
     /// Starts a node and waits until it serves requests.
     pub async fn start_node(&mut self, id: u64) {
         self.node_mut(id).start();
-        let admin = self.operator(Role::Admin);
+        let admin = self.user(Role::Admin);
         self.wait_until_serving(&admin, id).await;
     }
 
@@ -332,7 +332,7 @@ impl Fleet {
     /// Returns the status from a node, retrying until there is a leader. Panics on a non-retryable
     /// error.
     pub async fn status(&self, id: u64) -> v1::GetStatusResponse {
-        let mut client = self.operator(Role::Viewer).fleet(&self.address(id));
+        let mut client = self.user(Role::Viewer).fleet(&self.address(id));
         until(&format!("node {id} gives the status"), async || {
             match client
                 .get_status(v1::GetStatusRequest { stale: false, brief: false })
@@ -353,7 +353,7 @@ impl Fleet {
         what: &str,
         predicate: impl Fn(&v1::GetStatusResponse) -> bool,
     ) -> v1::GetStatusResponse {
-        let viewer = self.operator(Role::Viewer);
+        let viewer = self.user(Role::Viewer);
         let mut clients: Vec<_> =
             self.running().into_iter().map(|id| viewer.fleet(&self.address(id))).collect();
         until(what, async || {
@@ -371,7 +371,7 @@ impl Fleet {
 
     /// Appends a log entry through a node, and returns the log time after it.
     pub async fn log_time(&self, id: u64) -> u64 {
-        let admin = self.operator(Role::Admin);
+        let admin = self.user(Role::Admin);
         let mut client = admin.fleet(&self.address(id));
         until("a log entry is appended", async || {
             let request = v1::ClearFindingRequest {
@@ -397,7 +397,7 @@ impl Fleet {
 
     /// Waits until the running nodes agree on a running leader, and returns its ID.
     pub async fn leader(&self) -> u64 {
-        let viewer = self.operator(Role::Viewer);
+        let viewer = self.user(Role::Viewer);
         let running: Vec<u64> =
             self.nodes.iter().filter(|node| node.is_running()).map(|node| node.id).collect();
         until("the fleet has a leader", async || {
@@ -417,7 +417,7 @@ impl Fleet {
 
     /// Transfers leadership to a node and waits until it is the leader.
     pub async fn make_leader(&self, id: u64) {
-        let admin = self.operator(Role::Admin);
+        let admin = self.user(Role::Admin);
         until(&format!("node {id} leads"), async || {
             let request = v1::TransferLeaderRequest { node_id: id, ..Default::default() };
             // The request can fail while there is no leader. The loop retries it.
@@ -447,10 +447,10 @@ impl Fleet {
     }
 
     /// Creates a user with the given role.
-    pub fn operator(&self, role: Role) -> TestPrincipal {
-        let who = Who::Operator { name: "test".to_owned(), role };
+    pub fn user(&self, role: Role) -> TestPrincipal {
+        let who = Who::User { name: "test".to_owned(), role };
         // Use new files, because earlier ones may still be in use.
-        let number = self.operators.fetch_add(1, Ordering::Relaxed);
+        let number = self.users.fetch_add(1, Ordering::Relaxed);
         TestPrincipal::from_files(
             &self.pki.issue(&format!("operator-{}-{number}", role.as_str()), who),
         )

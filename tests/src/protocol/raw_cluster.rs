@@ -7,14 +7,14 @@ use bundle::{BundleIdentity, Kek, Keyring, RecoveryPublic, SigningKey};
 use bytes::Bytes;
 use proto::identity::{Principal as Who, Role};
 use proto::{ApiError, v1};
-use proto_types::{BundleId, ClusterId, Epoch, FleetId, PointStatement, Sequence};
+use proto_types::{BackupStatement, BundleId, ClusterId, Epoch, FleetId, Sequence};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::env;
 use crate::fleet::Fleet;
 use crate::protocol::client::{GrpcResultExt, TestPrincipal};
-use crate::protocol::test_bundles::{ParentBundles, PointFiles, TestBundle, TestFileContent};
+use crate::protocol::test_bundles::{BackupFiles, ParentBundles, TestBundle, TestFileContent};
 use crate::wait::WAIT_TIMEOUT;
 
 /// Size of one upload chunk, in bytes.
@@ -83,7 +83,7 @@ impl RawCluster {
         let random = &*random;
         let signing = SigningKey::generate(random);
         let kek = Kek::generate(random);
-        let admin = fleet.operator(Role::Admin);
+        let admin = fleet.user(Role::Admin);
         let request = v1::RegisterClusterRequest {
             write_id: Some(admin.write_id()),
             name: name.to_owned(),
@@ -172,13 +172,13 @@ impl RawCluster {
     }
 
     /// Encrypts the next backup with this cluster's keys.
-    pub fn encrypt(&self, contents: &[TestFileContent]) -> PointFiles {
+    pub fn encrypt(&self, contents: &[TestFileContent]) -> BackupFiles {
         self.encrypt_under(&self.keyring, contents)
     }
 
     /// Encrypts the next backup with another keyring.
-    pub fn encrypt_under(&self, keyring: &Keyring, contents: &[TestFileContent]) -> PointFiles {
-        PointFiles::encrypt(keyring, self.identity(), self.parent(), contents, &self.recovery)
+    pub fn encrypt_under(&self, keyring: &Keyring, contents: &[TestFileContent]) -> BackupFiles {
+        BackupFiles::encrypt(keyring, self.identity(), self.parent(), contents, &self.recovery)
     }
 
     /// Opens an upload lease for the next backup, retrying if an election interferes.
@@ -275,7 +275,7 @@ impl RawCluster {
     }
 
     /// Builds the commit content that replaces all of the parent's bundles with these files.
-    pub fn changed(&self, files: &PointFiles) -> v1::ChangedPoint {
+    pub fn changed(&self, files: &BackupFiles) -> v1::ChangedPoint {
         let dropped = self.head.as_ref().map_or_else(Vec::new, |head| {
             head.bundles.iter().map(|bundle| bundle.bundle_id.clone()).collect()
         });
@@ -322,7 +322,7 @@ impl RawCluster {
     pub fn unchanged_request(&self, write_id: v1::WriteId) -> v1::CommitPointRequest {
         let head = self.head.as_ref().expect("there is a first point");
         let taken = env().clock.now();
-        let statement = PointStatement {
+        let statement = BackupStatement {
             fleet: self.fleet,
             cluster: self.id,
             lineage: 0,
@@ -356,9 +356,9 @@ impl RawCluster {
         request: v1::CommitPointRequest,
     ) -> Result<v1::Point, ApiError> {
         let done = self.party.backup(address).commit_point(request).await.answer()?;
-        let point = done.point.expect("a commit answers with the point");
-        self.head = Some(point.clone());
-        Ok(point)
+        let backup = done.point.expect("a commit answers with the point");
+        self.head = Some(backup.clone());
+        Ok(backup)
     }
 
     /// Performs a full backup through one coordinator. Returns the first error.
@@ -394,7 +394,7 @@ impl RawCluster {
     ) -> Option<v1::Point> {
         let number = self.next_sequence();
         match self.try_backup(address, contents).await {
-            Ok(point) => Some(point),
+            Ok(backup) => Some(backup),
             Err(error) if error.is_retryable() => {
                 let begun = tokio::time::Instant::now();
                 while let Err(error) = self.open_session(address).await {

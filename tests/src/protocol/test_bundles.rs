@@ -2,9 +2,9 @@
 //! the production encryption code. Tests can then corrupt them as needed.
 
 use bundle::{
-    BundleIdentity, ConfigEncryptor, Encoding, EncryptedBundle, FileTime, Item, ItemKey, ItemKind,
-    KeyBundleSecrets, Keyring, Manifest, ManifestForm, ManifestTotals, Piece, Proof, ProofState,
-    RecoveryPublic,
+    BundleIdentity, Completeness, ConfigEncryptor, Encoding, EncryptedBundle, FileTime, Item,
+    ItemKey, ItemKind, KeyBundleSecrets, Keyring, Manifest, ManifestForm, ManifestTotals, Piece,
+    RecoveryPublic, SourceStatus,
 };
 use bytes::Bytes;
 use proto_types::{BundleFormat, BundleId};
@@ -20,7 +20,7 @@ pub struct TestBundle {
 
 /// The four bundles of a backup.
 #[derive(Debug, Clone)]
-pub struct PointFiles {
+pub struct BackupFiles {
     /// The items' blobs.
     pub config: TestBundle,
     /// The list of items.
@@ -82,7 +82,7 @@ impl TestBundle {
     }
 }
 
-impl PointFiles {
+impl BackupFiles {
     /// Encrypts a full backup. Panics if the contents are invalid.
     pub fn encrypt(
         keyring: &Keyring,
@@ -152,7 +152,10 @@ impl PointFiles {
             form: ManifestForm::Full,
             totals: ManifestTotals::of(&items),
             items,
-            proofs: vec![Proof { source: "directory".to_owned(), state: ProofState::Proved }],
+            source_statuses: vec![SourceStatus {
+                source: "directory".to_owned(),
+                state: Completeness::Complete,
+            }],
             metadata: Default::default(),
         };
         let manifest = TestBundle::new(

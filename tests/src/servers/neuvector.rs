@@ -1,7 +1,7 @@
 //! A simulated NeuVector installation on a real API server.
 //!
 //! It consists of the Helm chart's objects and a reconcile loop that plays the controller manager
-//! and kubelet for the Deployment. One fake NeuVector controller, from the `counterpart` package,
+//! and kubelet for the Deployment. One fake NeuVector controller, from the `neuvector-mock` package,
 //! has a replica for each pod.
 
 use std::net::IpAddr;
@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use counterpart::{Controller, ControllerOptions, Fault, Identity, InitialState, Keys};
+use neuvector_mock::{Controller, ControllerOptions, Fault, Identity, InitialState, Keys};
 use serde_json::{Map, Value, json};
 use tokio::sync::{RwLock, RwLockReadGuard};
 use tokio_util::task::AbortOnDropHandle;
@@ -294,7 +294,7 @@ impl NeuVectorDeploymentSimulator {
 
     async fn replace_dead_pods(&self, controller: &Controller) {
         for dead in controller.take_dead_replicas() {
-            let (ip, identity) = (counterpart::free_ip(), self.start_config().identity.clone());
+            let (ip, identity) = (neuvector_mock::free_ip(), self.start_config().identity.clone());
             self.create_pod(ip).await;
             self.server.delete(&format!("{PODS}/{NAME}-{dead}?gracePeriodSeconds=0")).await;
             controller.add_replica(ip, identity, Duration::from_secs(1)).await;
@@ -329,7 +329,7 @@ impl NeuVectorDeploymentSimulator {
                 std::mem::take(&mut next.faults),
             )
         };
-        let ips: Vec<IpAddr> = (0..replicas).map(|_| counterpart::free_ip()).collect();
+        let ips: Vec<IpAddr> = (0..replicas).map(|_| neuvector_mock::free_ip()).collect();
         for ip in &ips {
             self.create_pod(*ip).await;
         }

@@ -8,13 +8,13 @@
 //!
 //! [`scenario`] runs scripted tests on the same hosts and network.
 
+pub mod admin;
 pub mod checks;
 pub mod faults;
 pub mod host;
 pub mod member;
 pub mod net;
 pub mod objects;
-pub mod operator;
 pub mod scenario;
 pub mod snapshot;
 pub mod tasks;
@@ -24,11 +24,11 @@ pub mod world;
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use admin::SimAdminRequest;
 use checks::retention::RetentionPolicy;
 use faults::SimFaultInjector;
 use host::trace::TraceSubscriber;
 use net::HostId;
-use operator::SimAdminRequest;
 use storage_testing::disk::CrashLoss;
 use tracing::dispatcher::{self, Dispatch};
 use world::SimWorld;
@@ -251,8 +251,8 @@ pub fn partition_leader(seed: u64) -> Result<u64, String> {
         let parted = world.now;
         let again = |world: &SimWorld| {
             let clusters =
-                world.agents.iter().map(|agent| world.oracle.points(&agent.site.cluster));
-            clusters.flat_map(|points| points.into_values().map(|point| point.at)).max()
+                world.agents.iter().map(|agent| world.oracle.backups(&agent.site.cluster));
+            clusters.flat_map(|backups| backups.into_values().map(|backup| backup.at)).max()
                 > Some(parted + 1000)
         };
         let is_well = run_until(&mut world, parted + 60_000, again);
@@ -294,7 +294,7 @@ fn fail_and_heal(world: &mut SimWorld, faults: &mut SimFaultInjector, end: u64) 
             faults.step(world);
         }
         for done in world.step() {
-            faults.on_operator_result(world, &done);
+            faults.on_admin_result(world, &done);
         }
         if world.now >= looked + DISK_CHECK_INTERVAL_MS {
             looked = world.now;
@@ -308,7 +308,7 @@ fn fail_and_heal(world: &mut SimWorld, faults: &mut SimFaultInjector, end: u64) 
     world.admin_queue.submit(SimAdminRequest::ConfirmTime);
     while world.oracle.failure().is_none() {
         for done in world.step() {
-            faults.on_operator_result(world, &done);
+            faults.on_admin_result(world, &done);
         }
         // The check is more expensive than a step, so it only runs periodically.
         let Some(missing) = world.now.is_multiple_of(500).then(|| world.not_healed(begun)) else {
@@ -324,13 +324,13 @@ fn fail_and_heal(world: &mut SimWorld, faults: &mut SimFaultInjector, end: u64) 
     }
     let healed = world.now - begun;
     world.trace.note(format!("healed after {healed} ms"));
-    world.open_points();
+    world.open_backups();
     checks::verdict::restore_protected_clusters(world);
-    wait_for_operator(world, "points could not be opened in time");
+    wait_for_admin(world, "points could not be opened in time");
     // A scrub finds the remaining bit rot that no read has detected. After it, no damaged copy is
     // exempt from the checks.
     world.scrub();
-    wait_for_operator(world, "bundles could not be read again in time");
+    wait_for_admin(world, "bundles could not be read again in time");
     if world.oracle.failure().is_none() {
         world.corrupted.clear();
         world.check_disks();
@@ -340,7 +340,7 @@ fn fail_and_heal(world: &mut SimWorld, faults: &mut SimFaultInjector, end: u64) 
 }
 
 /// Runs until the simulated user has completed all requests.
-fn wait_for_operator(world: &mut SimWorld, otherwise: &str) {
+fn wait_for_admin(world: &mut SimWorld, otherwise: &str) {
     wait_until(world, otherwise, |world| world.admin_queue.is_idle());
 }
 

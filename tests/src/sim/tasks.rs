@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use coordinator_core::limits::TASK_TTL_MS;
-use coordinator_core::{PointRow, State, TaskRunState};
+use coordinator_core::{BackupRow, State, TaskRunState};
 use proto::fleet_client::FleetClient;
 use proto::v1::tasks_client::TasksClient;
 use proto::{ApiError, v1};
@@ -103,9 +103,9 @@ pub async fn start_runs(
 }
 
 /// Checks that an ended run never changes, and that a run succeeds only with a complete backup that
-/// was committed after its task was created. `points` are all backups that were ever committed.
+/// was committed after its task was created. `backups` are all backups that were ever committed.
 pub fn check_runs(
-    points: &BTreeMap<(ClusterId, Sequence), PointRow>,
+    backups: &BTreeMap<(ClusterId, Sequence), BackupRow>,
     before: &State,
     after: &State,
 ) -> Option<String> {
@@ -118,8 +118,8 @@ pub fn check_runs(
     after.tasks().find_map(|(id, _)| {
         let mut runs = after.runs_of_task(id).filter(|run| run.1.state == TaskRunState::Succeeded);
         let run = runs.find(|(cluster, run)| {
-            let point = run.sequence.and_then(|sequence| points.get(&(*cluster, sequence)));
-            !point.is_some_and(|it| it.is_requested && it.is_proved() && it.index > id)
+            let backup = run.sequence.and_then(|sequence| backups.get(&(*cluster, sequence)));
+            !backup.is_some_and(|it| it.is_requested && it.is_complete() && it.index > id)
         })?;
         Some(format!("a run of task {id} succeeded without its backup: {run:?}"))
     })

@@ -9,8 +9,8 @@ use std::time::{Duration, SystemTime};
 use agent::backup::{BackupOrigin, BackupRequest, Engine};
 use agent::config::Config;
 use agent::state_dir::StateDir;
-use point::files::load_recovery_public;
-use point::progress::NoProgress;
+use backup::files::load_recovery_public;
+use backup::progress::NoProgress;
 use proto::env::Env;
 use proto::fleet_client::{FleetClient, RetryPolicy};
 use proto::tls::TlsFiles;
@@ -184,19 +184,19 @@ pub async fn back_up(
         };
         let request = BackupRequest { origin, full, ..BackupRequest::default() };
         match engine.run(request, Arc::new(NoProgress)).await {
-            Ok(point) => {
-                trace.note(format!("acknowledged {}@{}", site.cluster, point.sequence));
-                oracle.record_point(&site.cluster, &point, content);
+            Ok(backup) => {
+                trace.note(format!("acknowledged {}@{}", site.cluster, backup.sequence));
+                oracle.record_backup(&site.cluster, &backup, content);
                 oracle.tasks.record_backup(&site.cluster, &tasks);
-                epoch = Some(point.epoch);
+                epoch = Some(backup.epoch);
                 if has_holds && random.u8(0..6) == 0 {
-                    let moved = move_hold(&client, held.replace(point.sequence), &point).await;
+                    let moved = move_hold(&client, held.replace(backup.sequence), &backup).await;
                     if moved == Err(Code::InvalidArgument) {
                         oracle.fail("a finding with a hold was rejected");
                     }
                     trace.note(format!(
                         "a finding holds {}@{}: {moved:?}",
-                        site.cluster, point.sequence
+                        site.cluster, backup.sequence
                     ));
                 }
             }
@@ -216,11 +216,11 @@ pub async fn back_up(
     }
 }
 
-/// Clears the finding that holds backup `previous`, and raises one that holds `point`.
+/// Clears the finding that holds backup `previous`, and raises one that holds `backup`.
 async fn move_hold(
     client: &FleetClient,
     previous: Option<u64>,
-    point: &v1::Point,
+    backup: &v1::Point,
 ) -> Result<bool, Code> {
     let finding = |sequence: u64| v1::Finding {
         kind: HOLDING_FINDING.to_owned(),
@@ -234,7 +234,7 @@ async fn move_hold(
     let report = async |raise: Option<u64>, clear: Option<u64>| {
         let request = v1::ReportFindingsRequest {
             write_id: Some(client.next_write_id()),
-            epoch: point.epoch,
+            epoch: backup.epoch,
             raise: raise.map(finding).into_iter().collect(),
             clear: clear.map(finding).into_iter().collect(),
             ask: true,
@@ -246,7 +246,7 @@ async fn move_hold(
         answer.await.map(|answer| answer.holds_points).map_err(|error| error.code())
     };
     // A new fleet may not have reached the feature level yet.
-    Ok(report(None, previous).await? && report(Some(point.sequence), None).await?)
+    Ok(report(None, previous).await? && report(Some(backup.sequence), None).await?)
 }
 
 fn engine(site: &SimAgentSite, env: &Env) -> Result<(Engine, Arc<FleetClient>), String> {

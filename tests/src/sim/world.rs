@@ -10,6 +10,7 @@ use proto_types::{BundleId, ClusterId, FleetId, NodeId};
 use storage_testing::disk::{CrashLoss, SimDisk};
 use tempfile::TempDir;
 
+use super::admin::{SimAdmin, SimAdminOutcome, SimAdminQueue, SimAdminRequest, operate};
 use super::checks::oracle::Oracle;
 use super::checks::retention::{RetentionPolicy, has_backup};
 use super::checks::{
@@ -21,12 +22,11 @@ use super::host::{SimHost, SimRandom};
 use super::member::{SimCoordinator, SimCoordinatorSettings};
 use super::net::{HostId, STEP, SimNetwork, address};
 use super::objects::{self, FaultyObjectStore};
-use super::operator::{SimAdmin, SimAdminOutcome, SimAdminQueue, SimAdminRequest, operate};
 use super::workload::{SimAgentExit, SimAgentSite, back_up};
 use crate::pki::Pki;
 
 /// Host number of the admin.
-const OPERATOR: HostId = 200;
+const ADMIN: HostId = 200;
 /// Host number of the first agent.
 pub const AGENTS: HostId = 20;
 /// Maximum number of coordinators over a fleet's lifetime.
@@ -74,7 +74,7 @@ pub struct SimWorld {
     pub diverged: BTreeSet<HostId>,
     /// Number of log entries between snapshots.
     pub snapshot_every: u64,
-    operator: SimHost<()>,
+    admin: SimHost<()>,
     seeds: Vec<HostId>,
     fleet: FleetId,
     recovery: RecoverySecret,
@@ -131,7 +131,7 @@ impl SimWorld {
             diverged: BTreeSet::new(),
             admin_queue: SimAdminQueue::default(),
             corrupted: BTreeSet::new(),
-            operator: SimHost::new(OPERATOR, "admin", SimNetwork::new(0), 0),
+            admin: SimHost::new(ADMIN, "admin", SimNetwork::new(0), 0),
             seeds: (1..=members).collect(),
             snapshot_every: random.u64(30..200),
             pki: Pki::create(&place.path().join("pki"), fleet),
@@ -146,7 +146,7 @@ impl SimWorld {
         for id in world.seeds.clone() {
             world.add_member(id);
         }
-        world.start_operator();
+        world.start_admin();
         for number in 0..world.random.u8(2..=3) {
             world.add_cluster(&format!("cluster-{number}"));
         }
@@ -202,8 +202,8 @@ impl SimWorld {
         self.checks.forget_node(NodeId::new(id.into()));
     }
 
-    fn start_operator(&mut self) {
-        let who = Principal::Operator { name: "admin".to_owned(), role: Role::Admin };
+    fn start_admin(&mut self) {
+        let who = Principal::User { name: "admin".to_owned(), role: Role::Admin };
         let admin = SimAdmin {
             tls: self.pki.issue("admin", who),
             coordinators: (1..=MEMBERS_MAX).map(address).collect(),
@@ -216,8 +216,8 @@ impl SimWorld {
         };
         std::fs::create_dir_all(&admin.directory).expect("a directory can be made");
         let seed = self.random.u64(..);
-        self.operator = SimHost::new(OPERATOR, "admin", self.network.clone(), seed);
-        self.operator.start(self.now, move |env| operate(admin, env, seed));
+        self.admin = SimHost::new(ADMIN, "admin", self.network.clone(), seed);
+        self.admin.start(self.now, move |env| operate(admin, env, seed));
     }
 
     fn add_cluster(&mut self, cluster: &str) {
@@ -272,7 +272,7 @@ impl SimWorld {
         for number in 0..self.agents.len() {
             self.run_agent(number, to);
         }
-        self.operator.run(to);
+        self.admin.run(to);
         self.now = to;
         if let Some(panic) = trace::take_panic() {
             self.oracle.fail(panic);
@@ -387,23 +387,23 @@ impl SimWorld {
         let clusters: BTreeSet<&str> =
             self.agents.iter().map(|agent| agent.site.cluster.as_str()).collect();
         clusters.into_iter().find_map(|cluster| {
-            let points = self.oracle.points(cluster);
-            let last = points.values().next_back().map_or(0, |point| point.at);
+            let backups = self.oracle.backups(cluster);
+            let last = backups.values().next_back().map_or(0, |backup| backup.at);
             (last <= since).then(|| format!("{cluster} was not backed up"))
         })
     }
 
     /// Asks the admin to restore each cluster's first and newest backups, and a random one.
-    pub fn open_points(&mut self) {
+    pub fn open_backups(&mut self) {
         let clusters: BTreeSet<String> =
             self.agents.iter().map(|agent| agent.site.cluster.clone()).collect();
         let Some(newest) = self.checks.newest() else { return };
         for cluster in clusters {
-            let mut points: Vec<u64> = self.oracle.points(&cluster).into_keys().collect();
-            points.retain(|it| self.policy.is_none() || has_backup(&newest.state, &cluster, *it));
+            let mut backups: Vec<u64> = self.oracle.backups(&cluster).into_keys().collect();
+            backups.retain(|it| self.policy.is_none() || has_backup(&newest.state, &cluster, *it));
             let mut sequences: BTreeSet<u64> =
-                points.first().into_iter().chain(points.last()).copied().collect();
-            sequences.extend(self.random.choice(&points));
+                backups.first().into_iter().chain(backups.last()).copied().collect();
+            sequences.extend(self.random.choice(&backups));
             let sequences = sequences.into_iter().collect();
             self.admin_queue.submit(SimAdminRequest::Open { cluster, sequences });
         }
@@ -455,7 +455,7 @@ impl Drop for SimWorld {
         for agent in &mut self.agents {
             agent.host.kill(true);
         }
-        self.operator.kill(true);
+        self.admin.kill(true);
         for member in self.members.values_mut() {
             member.disk.crash(CrashLoss::Nothing);
             member.host.kill(true);

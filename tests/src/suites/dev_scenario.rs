@@ -25,7 +25,7 @@ pub async fn run_and_verify(source: &Path) {
         "--data".to_owned(),
         text(&state),
     ];
-    let done = Cli::without_operator().run(&arguments).await;
+    let done = Cli::without_user().run(&arguments).await;
     if done.exit != 0 {
         let kept = directory.keep();
         panic!("exit {}, kept in {}:\n{}{}", done.exit, kept.display(), done.stdout, done.stderr);

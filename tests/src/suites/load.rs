@@ -157,8 +157,8 @@ async fn run_with(
         fastrand::fill(&mut noise);
         TestFileContent::file(name, &noise)
     });
-    let point = taken.backup(&fleet.address(1), &contents).await;
-    let big = point.bundles.iter().max_by_key(|bundle| bundle.bytes).expect("bundles");
+    let backup = taken.backup(&fleet.address(1), &contents).await;
+    let big = backup.bundles.iter().max_by_key(|bundle| bundle.bytes).expect("bundles");
     let big = BundleId::from_slice(&big.bundle_id).expect("an id");
     drop((noise, contents));
 

@@ -1,10 +1,12 @@
 //! The contents of one backup: a tree, with a folder, an item or search results beside it.
 
 use askama::Template;
-use client::backup::{BackupBrowser, BackupRef, ItemId, ItemText, PointView, TreeEntry, TrustView};
+use backup::diff::long_lines::collapse;
+use backup::store::BackupSelector;
+use client::backup::{
+    BackupBrowser, BackupRef, BackupView, ItemId, ItemText, TreeEntry, TrustView,
+};
 use client::{Error, Observer, Result};
-use point::diff::long_lines::collapse;
-use point::point_store::PointSelector;
 use proto_types::Code;
 
 use super::history;
@@ -27,7 +29,7 @@ const TREE_DEPTH_MAX: usize = 32;
 #[template(path = "browse.html")]
 struct BrowsePage<'a> {
     request: &'a PageRequest,
-    backup: &'a PointView,
+    backup: &'a BackupView,
     /// An error if the user has no key for the backup.
     contents: Result<Contents>,
 }
@@ -163,7 +165,7 @@ impl Position<'_> {
 pub(crate) async fn show(request: &PageRequest) -> Result<Reply> {
     let BackupRef { cluster, sequence } = BackupRef::parse(&request.id).map_err(Error::usage)?;
     // Ask the coordinators even if the backup is already decrypted: the user may have been revoked.
-    let selector = sequence.map_or(PointSelector::Newest, PointSelector::Sequence);
+    let selector = sequence.map_or(BackupSelector::Newest, BackupSelector::Sequence);
     let backup = &request.client.get_backup(&cluster, selector).await?;
     let contents = match request.browse(&request.id).await {
         Ok(browser) if sequence.is_none() => {

@@ -3,7 +3,8 @@
 use std::time::{Duration, Instant};
 
 use askama::Template;
-use client::backup::{HoldView, ListOptions, PointView, ProofView, status_word};
+use backup::store::BackupSelector;
+use client::backup::{BackupView, HoldView, ListOptions, SourceStatusView, status_word};
 use client::datetime::TimeArgumentUsage;
 use client::fleet::cluster_detail::ClusterDetailView;
 use client::fleet::protection::SourceFreshnessView;
@@ -11,9 +12,8 @@ use client::fleet::tasks::{TaskRequest, TaskView};
 use client::restore::drill::DrillRecordView;
 use client::selector::Selector;
 use client::{Error, Observer, Result};
-use point::point_store::PointSelector;
 use proto::v1::TaskKind;
-use proto_types::{Code, PointName};
+use proto_types::{BackupId, Code};
 
 use crate::deletions::Deletions;
 use crate::layout::{IN_PROGRESS, LIVE, Reply};
@@ -45,7 +45,7 @@ struct ClusterPage<'a> {
 }
 
 struct BackupRow<'a> {
-    backup: &'a PointView,
+    backup: &'a BackupView,
     drill: Option<&'a DrillRecordView>,
     hold: Option<&'a HoldView>,
 }
@@ -53,7 +53,7 @@ struct BackupRow<'a> {
 impl ClusterPage<'_> {
     /// Returns the style and the label of a source: the verdict's worst reason for it, or else its
     /// status in the newest backup.
-    fn source_badge(&self, source: &ProofView) -> (&'static str, String) {
+    fn source_badge(&self, source: &SourceStatusView) -> (&'static str, String) {
         let mut reasons = self.detail.status.verdict.reasons.iter();
         let status = status_word(source.state);
         match reasons.find(|reason| reason.source.as_ref() == Some(&source.source)) {
@@ -145,7 +145,7 @@ pub(crate) async fn show(request: &PageRequest) -> Result<Reply> {
 pub(crate) async fn open_time(request: &PageRequest) -> Result<Reply> {
     let text = request.query.text("time").ok_or_else(|| Error::usage("enter a point in time"))?;
     let time = request.parse_time("Point in time", text, TimeArgumentUsage::AsOf)?.time;
-    let backup = request.client.get_backup(&request.id, PointSelector::At(time)).await;
+    let backup = request.client.get_backup(&request.id, BackupSelector::At(time)).await;
     let backup = backup.map_err(|error| match error.code() {
         Code::PointNotFound => error.with_remedy("enter a later time, or choose a listed backup"),
         _ => error,
@@ -176,7 +176,7 @@ pub(crate) async fn hold(request: &PageRequest) -> Result<Reply> {
         sequence.map_err(|_| Error::usage("enter the number of a backup, such as 12"))?;
     let until =
         request.parse_time("Until", request.form.get("until"), TimeArgumentUsage::Deadline)?;
-    let backup = PointName { cluster: request.id.clone(), sequence };
+    let backup = BackupId { cluster: request.id.clone(), sequence };
     let hold = request.client.hold_backup(&backup, until.time).await?;
     let notice = format!("{} is on hold until {}.", hold.point, request.local(&hold.until));
     Ok(Reply::Redirect { url: format!("/clusters/{}", request.id), notice })

@@ -1,9 +1,9 @@
 //! The versions of one item, and a diff of any two.
 
 use askama::Template;
+use backup::diff::RenderedChange;
 use client::backup::{BackupBrowser, ItemDiff, ItemId, ItemVersionView, TrustView, gaps_note};
 use client::{Error, Observer, Result};
-use point::diff::RenderedChange;
 
 use crate::layout::Reply;
 use crate::params::{Pager, Params};

@@ -1,7 +1,7 @@
 //! The changes that wait for a second admin or for their delay.
 
 use askama::Template;
-use client::fleet::pending::{ActView, PendingChangesView, reduces_retention};
+use client::fleet::pending::{PendingChangeView, PendingChangesView, reduces_retention};
 use client::fleet::policies::RetentionScope;
 use client::fleet::policies::views::VerdictsView;
 use client::{Error, Result};
@@ -20,11 +20,11 @@ struct PendingPage<'a> {
     request: &'a PageRequest,
     view: &'a PendingChangesView,
     /// Each change, with its effect if it reduces retention.
-    changes: Vec<(&'a ActView, Option<Result<VerdictsView>>)>,
+    changes: Vec<(&'a PendingChangeView, Option<Result<VerdictsView>>)>,
     pager: Pager,
 }
 
-fn describe(change: &ActView) -> String {
+fn describe(change: &PendingChangeView) -> String {
     let cluster = change.cluster.as_deref().unwrap_or_default();
     match (change.what.as_str(), change.delay_ms) {
         ("delete-cluster", _) => format!("Delete cluster {cluster} and all its backups"),

@@ -5,11 +5,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use askama::Template;
+use backup::store::BackupSelector;
 use client::backup::{BackupLocation, BackupRef};
 use client::datetime::{self, BEFORE_DELETION, TimeArgumentUsage};
 use client::restore::{KubeContext, before_deletion, before_loss, list_contexts};
 use client::{Error, Observer, Result};
-use point::point_store::PointSelector;
 
 use crate::layout::{IN_PROGRESS, Reply};
 use crate::params::Params;
@@ -161,7 +161,7 @@ pub(super) async fn start_preview(
         None if let Some(id) = loss => {
             match before_loss(&state.options.session, cluster, id).await? {
                 BackupLocation::Fleet { selector, .. } => selector,
-                _ => PointSelector::Newest,
+                _ => BackupSelector::Newest,
             }
         }
         Some(BEFORE_DELETION) => find_before_deletion(request, cluster, &args).await?,
@@ -179,8 +179,8 @@ async fn find_before_deletion(
     request: &PageRequest,
     cluster: &str,
     args: &[String],
-) -> Result<PointSelector> {
-    let newest = request.client.resolve_backup(cluster, PointSelector::Newest, request.keys()?);
+) -> Result<BackupSelector> {
+    let newest = request.client.resolve_backup(cluster, BackupSelector::Newest, request.keys()?);
     let (newest, key_index) = newest.await?;
     let (state, cluster) = (request.state.clone(), cluster.to_owned());
     let args = [std::slice::from_ref(&newest.point), args].concat();
@@ -193,20 +193,20 @@ async fn find_before_deletion(
     let backup = format!("{}@{}", found.cluster, found.sequence.get());
     request.activity.note(&format!("{backup} was chosen because {reason}"));
     found.warnings.iter().for_each(|warning| request.activity.warn(warning));
-    Ok(PointSelector::Sequence(found.sequence))
+    Ok(BackupSelector::Sequence(found.sequence))
 }
 
 /// Parses the field that holds a backup ID or a point in time.
-fn selector(request: &PageRequest, cluster: &str, at: Option<&str>) -> Result<PointSelector> {
-    let Some(at) = at else { return Ok(PointSelector::Newest) };
+fn selector(request: &PageRequest, cluster: &str, at: Option<&str>) -> Result<BackupSelector> {
+    let Some(at) = at else { return Ok(BackupSelector::Newest) };
     match BackupRef::parse(at) {
         Ok(BackupRef { cluster: named, sequence: Some(number) }) if named == cluster => {
-            Ok(PointSelector::Sequence(number))
+            Ok(BackupSelector::Sequence(number))
         }
         Ok(BackupRef { sequence: Some(_), .. }) => {
             Err(Error::usage(format!("backup {at} does not belong to cluster {cluster}")))
         }
-        _ => Ok(PointSelector::At(
+        _ => Ok(BackupSelector::At(
             request.parse_time("Point in time", at, TimeArgumentUsage::AsOf)?.time,
         )),
     }

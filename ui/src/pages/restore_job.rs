@@ -1,10 +1,10 @@
 //! The plan, the confirmation, the progress and the result of one restore.
 
 use askama::Template;
+use backup::progress::ReadinessState;
+use backup::restore::TargetReport;
 use client::restore::{RestoreSummary, TargetSummary};
 use client::{Error, Result, shell};
-use point::progress::ReadinessState;
-use point::restore::TargetReport;
 use proto_types::Code;
 
 use super::restore;

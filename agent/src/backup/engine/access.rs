@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
+use backup::encrypt::EncryptError;
+use backup::files::json_checksum::{append_checksum, is_intact};
+use backup::files::state_files::versioned_path;
+use backup::keys::access::{AccessFollower, FetchedLog, api_error, package_to_wire};
+use backup::source::findings::{clear, raise};
 use bundle::{KeyPackage, Keyring, ReadKey, ReadKeyId};
 use bytes::Bytes;
-use point::encrypt::EncryptError;
-use point::files::json_checksum::{append_checksum, is_intact};
-use point::files::state_files::versioned_path;
-use point::keys::access::{AccessFollower, FetchedLog, api_error, package_to_wire};
-use point::source::findings::{clear, raise};
 use proto::v1;
 use proto::v1::access_client::AccessClient;
 use proto::v1::catalog_client::CatalogClient;
@@ -198,7 +198,7 @@ impl Engine {
         }
         let (path, json) = (self.access.path.clone(), serde_json::to_vec(&saved));
         let write =
-            move || point::files::replace(&path, &append_checksum(json.unwrap_or_default()));
+            move || backup::files::replace(&path, &append_checksum(json.unwrap_or_default()));
         self.env.blocking("save the access state", write).await??;
         self.mirror().save().await?;
         self.access.saved = saved;
@@ -315,8 +315,8 @@ impl Engine {
                 async move { CatalogClient::new(channel).list_points(request).await }
             };
             let page = self.client.call("listing the older backups", call).await?;
-            for point in page.points.iter().filter(|it| it.lineage == previous.keyring.lineage()) {
-                by_key_bundle.entry(point.key_bundle_id.to_vec()).or_insert(point.sequence);
+            for backup in page.points.iter().filter(|it| it.lineage == previous.keyring.lineage()) {
+                by_key_bundle.entry(backup.key_bundle_id.to_vec()).or_insert(backup.sequence);
             }
             if page.next_page_token.is_empty() {
                 break;

@@ -5,9 +5,9 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use backup::encrypt::{EncryptError, SpooledBundle};
+use backup::progress::{Phase, Progress, ProgressEvent};
 use futures::{StreamExt, TryStreamExt};
-use point::encrypt::{EncryptError, SpooledBundle};
-use point::progress::{Phase, Progress, ProgressEvent};
 use proto::v1;
 use proto::v1::backup_client::BackupClient;
 use proto_types::{BundleKind, lock};

@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use backup::encrypt::EncryptError;
+use backup::progress::{Phase, ProgressEvent};
+use backup::source::EntryVersion;
 use bundle::{Keyring, Manifest};
 use bytes::Bytes;
-use point::encrypt::EncryptError;
-use point::progress::{Phase, ProgressEvent};
-use point::source::EntryVersion;
 use proto::v1::backup_client::BackupClient;
 use proto::{ApiError, v1};
-use proto_types::{BundleId, Code, PointStatement, Sequence};
+use proto_types::{BackupStatement, BundleId, Code, Sequence};
 
 use super::BackupOrigin;
 use super::backup_upload::BackupUpload;
@@ -115,8 +115,8 @@ impl BackupRun<'_> {
             made.identity.sequence,
             previous,
             v1::commit_point_request::Content::Changed(changed),
-            files::wire_proofs(&made.point.proofs),
-            made.point.totals,
+            files::wire_source_statuses(&made.backup.source_statuses),
+            made.backup.totals,
         )
         .await
     }
@@ -125,7 +125,7 @@ impl BackupRun<'_> {
         &self,
         known: &PreviousBackup,
     ) -> Result<v1::Point, BackupError> {
-        let statement = PointStatement {
+        let statement = BackupStatement {
             fleet: self.session.fleet,
             cluster: self.session.cluster,
             lineage: self.session.lineage,
@@ -142,7 +142,7 @@ impl BackupRun<'_> {
             statement.sequence,
             Some(known),
             v1::commit_point_request::Content::Unchanged(content),
-            files::wire_proofs(&known.current.proofs),
+            files::wire_source_statuses(&known.current.source_statuses),
             known.current.totals,
         )
         .await
@@ -154,7 +154,7 @@ impl BackupRun<'_> {
         sequence: Sequence,
         previous: Option<&PreviousBackup>,
         content: v1::commit_point_request::Content,
-        proofs: Vec<v1::SourceProof>,
+        source_statuses: Vec<v1::SourceProof>,
         totals: bundle::ManifestTotals,
     ) -> Result<v1::Point, BackupError> {
         self.progress
@@ -182,7 +182,7 @@ impl BackupRun<'_> {
             parent_manifest_id: parent.unwrap_or_default(),
             taken_ms: self.started.as_millis(),
             content: Some(content),
-            proofs,
+            proofs: source_statuses,
             items: totals.items,
             logical_bytes: totals.bytes,
         };
@@ -200,11 +200,11 @@ impl BackupRun<'_> {
         self.session.update_level(response.level);
         self.engine.record_key_requests(response.key_orders, response.recovery_generation);
         self.engine.client.update_members(response.coordinators).await;
-        let point = response.point.ok_or(BackupError::Answer("committed backup"))?;
-        if point.sequence != sequence.get() {
+        let backup = response.point.ok_or(BackupError::Answer("committed backup"))?;
+        if backup.sequence != sequence.get() {
             return Err(BackupError::Answer("sequence number for the committed backup"));
         }
-        Ok(point)
+        Ok(backup)
     }
 
     /// Updates local state after an unchanged backup is acknowledged. `changes` has only new
@@ -213,11 +213,11 @@ impl BackupRun<'_> {
         &self,
         previous: Option<PreviousBackup>,
         changes: ItemListChanges,
-        point: v1::Point,
+        backup: v1::Point,
         source_issues: SourceIssueCounts,
     ) -> Result<BackupRunOutcome, BackupError> {
         let mut previous = previous.ok_or(EncryptError::Lost)?;
-        previous.head.sequence = Sequence::new(point.sequence);
+        previous.head.sequence = Sequence::new(backup.sequence);
         let notes = changes.cache_updates(&previous.current.items);
         for (place, hint) in changes.hints {
             previous.hints[place as usize] = hint;
@@ -228,7 +228,7 @@ impl BackupRun<'_> {
             false => Some(Box::new(self.version_cache_writer(Some(manifest), manifest, notes))),
         };
         Ok(BackupRunOutcome {
-            point,
+            backup,
             previous,
             source_issues,
             has_missed: false,
@@ -244,11 +244,11 @@ impl BackupRun<'_> {
         made: PreparedBackup,
         keyring: Arc<Keyring>,
         old: Option<PreviousBackup>,
-        point: v1::Point,
+        backup: v1::Point,
         source_issues: SourceIssueCounts,
     ) -> BackupRunOutcome {
         let mut head = made.head;
-        head.sequence = Sequence::new(point.sequence);
+        head.sequence = Sequence::new(backup.sequence);
         let kept = [head.manifest, head.key_bundle, head.wraps, made.base.id];
         let sent: Vec<(PathBuf, BundleId)> =
             made.uploads.iter().map(|file| (file.path.clone(), file.id())).collect();
@@ -269,7 +269,7 @@ impl BackupRun<'_> {
             keyring,
             recovery: self.engine.recovery.fingerprint(),
             base: made.base,
-            current: Arc::new(Manifest { items, ..made.point }),
+            current: Arc::new(Manifest { items, ..made.backup }),
             hints,
             needs: made.needs,
             is_absent: false,
@@ -283,7 +283,7 @@ impl BackupRun<'_> {
             remember();
         };
         BackupRunOutcome {
-            point,
+            backup,
             previous,
             source_issues,
             has_missed: false,

@@ -9,10 +9,10 @@ use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use backup::source::findings::raise;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use point::source::findings::raise;
 use proto::fleet_client::FleetClient;
 use proto::v1::catalog_client::CatalogClient;
 use proto::v1::keys_client::KeysClient;
@@ -21,7 +21,7 @@ use proto_types::{Code, Epoch, Sequence};
 
 use super::Engine;
 use crate::backup::BackupError;
-use crate::finding_kinds::POINT_DISPUTED;
+use crate::finding_kinds::BACKUP_DISPUTED;
 
 /// Delay after which the next coordinator is queried in parallel with a slow one.
 const HEDGE_DELAY: Duration = Duration::from_millis(200);
@@ -107,12 +107,12 @@ async fn query_coordinator(
     client: &FleetClient,
     address: &str,
     cluster: &str,
-    point: &CommittedBackup,
+    backup: &CommittedBackup,
 ) -> Result<(bool, u64), ApiError> {
     let head = v1::ExpectedHead {
-        sequence: point.sequence.get(),
-        manifest_id: point.manifest.clone(),
-        epoch: point.epoch.get(),
+        sequence: backup.sequence.get(),
+        manifest_id: backup.manifest.clone(),
+        epoch: backup.epoch.get(),
     };
     let request = v1::GetKeyStatusRequest { expected_head: Some(head), ..Default::default() };
     let status = client.call_one(address, |channel| async move {
@@ -126,9 +126,9 @@ async fn query_coordinator(
             "cannot confirm the backup: the coordinator does not know this cluster",
         )
     })?;
-    let sequence = point.sequence.get();
+    let sequence = backup.sequence.get();
     if row.head_sequence <= sequence {
-        let has_backup = row.head_sequence == sequence && row.head_manifest == point.manifest;
+        let has_backup = row.head_sequence == sequence && row.head_manifest == backup.manifest;
         return Ok((has_backup, row.epoch));
     }
     // Either another agent has made newer backups, or this agent was shown stale state.
@@ -142,7 +142,7 @@ async fn query_coordinator(
     });
     match found.await {
         Ok(found) => {
-            Ok((found.point.is_some_and(|it| it.manifest_id == point.manifest), row.epoch))
+            Ok((found.point.is_some_and(|it| it.manifest_id == backup.manifest), row.epoch))
         }
         Err(error) if error.code() == Code::PointNotFound => Ok((false, row.epoch)),
         Err(error) => Err(error),
@@ -155,10 +155,10 @@ impl Engine {
     /// On [`BackupError::Denied`], the client has switched to the coordinator that denied it.
     pub(super) async fn confirm(
         &self,
-        point: &CommittedBackup,
+        backup: &CommittedBackup,
         by: &str,
     ) -> Result<(), BackupError> {
-        let responses = self.collect_responses(point, by).await;
+        let responses = self.collect_responses(backup, by).await;
         let verdict = evaluate_responses(&responses);
         let mut known = self.confirmations.lock();
         let others = || responses.iter().skip(1);
@@ -167,7 +167,7 @@ impl Engine {
         {
             (known.witness, known.short_timeout_until) = (Some(witness.address.clone()), 0);
         }
-        let sequence = point.sequence;
+        let sequence = backup.sequence;
         if let Some(against) =
             others().filter(|response| !response.has_backup).max_by_key(|w| w.is_configured)
         {
@@ -225,7 +225,7 @@ impl Engine {
     /// confirmed, all have responded, or the timeout expires.
     async fn collect_responses(
         &self,
-        point: &CommittedBackup,
+        backup: &CommittedBackup,
         by: &str,
     ) -> Vec<ConfirmationResponse> {
         let (given, now) = (self.client.configured_addresses(), self.env.clock.elapsed_millis());
@@ -258,7 +258,7 @@ impl Engine {
         while evaluate_responses(&responses) != ConfirmationVerdict::Confirmed {
             asked.extend(unasked.pop_front().map(|address| async move {
                 (
-                    query_coordinator(&self.client, &address, &self.config.cluster, point).await,
+                    query_coordinator(&self.client, &address, &self.config.cluster, backup).await,
                     address,
                 )
             }));
@@ -295,7 +295,7 @@ impl Engine {
     /// backup.
     pub(super) async fn report_dispute(&self) {
         let Some(message) = self.confirmations.lock().dispute.clone() else { return };
-        match self.findings().send(vec![raise(&POINT_DISPUTED, "", message)], Vec::new()).await {
+        match self.findings().send(vec![raise(&BACKUP_DISPUTED, "", message)], Vec::new()).await {
             Ok(()) => self.confirmations.lock().dispute = None,
             Err(error) => tracing::warn!(%error, "cannot report a disputed backup"),
         }

@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError};
 
+use backup::encrypt::EncryptError;
+use backup::keys::access::newest_read_key;
 use bundle::Keyring;
 use bytes::Bytes;
-use point::encrypt::EncryptError;
-use point::keys::access::newest_read_key;
 use proto::v1;
 use proto::v1::keys_client::KeysClient;
 use proto_types::BundleId;

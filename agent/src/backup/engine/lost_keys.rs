@@ -6,9 +6,9 @@
 
 use std::collections::BTreeSet;
 
+use backup::encrypt::EncryptError;
 use bundle::{BundleExpectation, OpenError, PreviousRecoveryKey, RecoveryPublic};
 use bytes::Bytes;
-use point::encrypt::EncryptError;
 use proto::v1;
 use proto::v1::catalog_client::CatalogClient;
 use proto::v1::keys_client::KeysClient;
@@ -29,13 +29,13 @@ fn is_wrong_kek(error: &BackupError) -> bool {
 
 /// Returns whether the coordinators were restored without the bundles needed to decrypt this
 /// backup. An old disk may still supply them, but backups do not wait for that.
-fn is_absent(error: &BackupError, point: &v1::Point) -> bool {
-    point.absent_bundles > 0 && error.code() == Code::BundleNotFound
+fn is_absent(error: &BackupError, backup: &v1::Point) -> bool {
+    backup.absent_bundles > 0 && error.code() == Code::BundleNotFound
 }
 
 /// Returns the bundles that a backup needs, as listed by the coordinators.
-pub(super) fn listed_bundles(point: &v1::Point) -> Result<BTreeSet<BundleId>, BackupError> {
-    let ids = point.bundles.iter().map(|info| BundleId::from_slice(&info.bundle_id));
+pub(super) fn listed_bundles(backup: &v1::Point) -> Result<BTreeSet<BundleId>, BackupError> {
+    let ids = backup.bundles.iter().map(|info| BundleId::from_slice(&info.bundle_id));
     ids.collect::<Result<_, _>>()
         .map_err(|_| BackupError::Answer("bundle list for the latest backup"))
 }
@@ -50,28 +50,28 @@ impl Engine {
         session.undecryptable_parent = None;
         let (lineage, registered) = (session.lineage, session.signer);
         let ours = self.state_dir.signing_key().public();
-        let Some(point) = head else {
+        let Some(backup) = head else {
             if registered != ours {
                 self.begin_lineage().await?;
             }
             return Ok(None);
         };
-        if registered != ours && point.lineage != lineage {
+        if registered != ours && backup.lineage != lineage {
             // The lost key has signed no backup from which it could be recovered.
             self.begin_lineage().await?;
         } else if registered != ours {
-            match self.recover_signing_key(point, &registered).await {
+            match self.recover_signing_key(backup, &registered).await {
                 Ok(()) => {}
                 Err(error) if is_wrong_kek(&error) => self.begin_lineage().await?,
                 Err(error) => return Err(error),
             }
-        } else if point.lineage == lineage {
-            match self.open_previous(point).await {
+        } else if backup.lineage == lineage {
+            match self.open_previous(backup).await {
                 Ok(previous) => return Ok(Some(previous)),
                 Err(error) if is_wrong_kek(&error) => self.begin_lineage().await?,
                 // Missing files are reported as `bundles-absent`, and do not mean that keys were
                 // lost.
-                Err(error) if is_absent(&error, point) => {
+                Err(error) if is_absent(&error, backup) => {
                     match self.opens_newest_intact_backup().await? {
                         true => self.register_lineage().await?,
                         false => self.begin_lineage().await?,
@@ -82,12 +82,12 @@ impl Engine {
         }
         // The backup may be decryptable now that the signing key is recovered.
         let session = self.session.as_ref().ok_or(EncryptError::Lost)?;
-        if point.lineage == session.lineage {
-            return self.open_previous(point).await.map(Some);
+        if backup.lineage == session.lineage {
+            return self.open_previous(backup).await.map(Some);
         }
         let undecryptable_parent = UndecryptableParent {
-            head: BackupHead::from_wire(point)?,
-            needs: listed_bundles(point)?,
+            head: BackupHead::from_wire(backup)?,
+            needs: listed_bundles(backup)?,
         };
         let session = self.session.as_mut().ok_or(EncryptError::Lost)?;
         session.undecryptable_parent = Some(undecryptable_parent);
@@ -97,12 +97,12 @@ impl Engine {
     /// Recovers the cluster's signing key from its newest key bundle.
     async fn recover_signing_key(
         &self,
-        point: &v1::Point,
+        backup: &v1::Point,
         registered: &SigningPublicKey,
     ) -> Result<(), BackupError> {
         let session = self.session.as_ref().ok_or(EncryptError::Lost)?;
         let bundle_loader = self.bundle_loader(session);
-        let head = BackupHead::from_wire(point)?;
+        let head = BackupHead::from_wire(backup)?;
         let expect = BundleExpectation::of(session.fleet, session.cluster).signed_by(*registered);
         let wraps = bundle_loader.load_encrypted(&head, head.wraps, BundleKind::Wraps).await?;
         let wraps = self
@@ -140,8 +140,8 @@ impl Engine {
                 async move { CatalogClient::new(channel).list_points(request).await }
             });
             let page = listing.await?;
-            if let Some(point) = page.points.iter().find(|point| point.absent_bundles == 0) {
-                break BackupHead::from_wire(point)?;
+            if let Some(backup) = page.points.iter().find(|backup| backup.absent_bundles == 0) {
+                break BackupHead::from_wire(backup)?;
             }
             if page.next_page_token.is_empty() {
                 return Ok(true);

@@ -23,12 +23,12 @@ mod session;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
+use backup::encrypt::EncryptError;
+use backup::keys::pin_store::KnownHeads;
+use backup::progress::{Phase, Progress, ProgressEvent};
+use backup::retry_log::RetryLog;
+use backup::source::{AgentBackupAccess, ChangeWatchers, ObservedBackup};
 use bundle::RecoveryPublic;
-use point::encrypt::EncryptError;
-use point::keys::pin_store::KnownHeads;
-use point::progress::{Phase, Progress, ProgressEvent};
-use point::retry_log::RetryLog;
-use point::source::{AgentBackupAccess, ChangeWatchers, ObservedPoint};
 use proto::env::Env;
 use proto::fleet_client::FleetClient;
 use proto::{ApiError, v1};
@@ -117,7 +117,7 @@ pub struct Engine {
     /// Snapshots that were taken for the next backup.
     prefetched: PrefetchedSources,
     /// Notifies subscribers of new backups.
-    points: Arc<BackupNotifier>,
+    backups: Arc<BackupNotifier>,
     /// Kept across errors, because reopening the session would fence off a newer agent.
     session: Option<AgentSession>,
     /// Whether `previous` is known to match the coordinators' newest backup. It is `false` while a
@@ -193,7 +193,7 @@ impl Engine {
         Ok(Self {
             uploads,
             access: AccessState::load(&config.state_dir),
-            points: Arc::default(),
+            backups: Arc::default(),
             config,
             env,
             state_dir: Arc::new(state_dir),
@@ -229,7 +229,7 @@ impl Engine {
     pub(crate) fn reconfigure(&mut self, config: Config, client: Arc<FleetClient>) {
         (self.config, self.followers) = prepare_sources(config, &self.env);
         self.client = client;
-        self.points = Arc::default();
+        self.backups = Arc::default();
         self.tables.set_sources(&self.config.sources);
         // Announce the newest backup again, and clear the findings of removed sources.
         (self.synced, self.reported) = (false, None);
@@ -255,8 +255,8 @@ impl Engine {
     }
 
     /// Returns the notifier for new backups.
-    pub(crate) const fn points(&self) -> &Arc<BackupNotifier> {
-        &self.points
+    pub(crate) const fn backups(&self) -> &Arc<BackupNotifier> {
+        &self.backups
     }
 
     pub fn status(&self) -> EngineStatus {
@@ -271,7 +271,8 @@ impl Engine {
             return self.session.is_some() && self.status.head_sequence == 0;
         };
         let sources = self.config.sources.iter().map(|source| source.name.as_str());
-        decide::lacks_a_source(sources, &previous.current.proofs) || self.tables.are_changed()
+        decide::lacks_a_source(sources, &previous.current.source_statuses)
+            || self.tables.are_changed()
     }
 
     /// Returns the credentials for decrypting the agent's own backups, or `None` until there is a
@@ -294,11 +295,11 @@ impl Engine {
     }
 
     /// Announces the newest backup to subscribers.
-    fn announce_point(&self, committed_ms: u64, is_partial: bool) {
+    fn announce_backup(&self, committed_ms: u64, is_partial: bool) {
         if let Some(previous) = &self.previous {
             let (sequence, manifest) = (previous.head.sequence, previous.current.clone());
             let committed = LogTime::from_millis(committed_ms);
-            self.points.add(ObservedPoint { sequence, committed, manifest, is_partial });
+            self.backups.add(ObservedBackup { sequence, committed, manifest, is_partial });
         }
     }
 
@@ -359,10 +360,10 @@ impl Engine {
                 return Err(error);
             }
         };
-        let items = outcome.point.items;
-        let point = self.finish_backup(outcome, spool, is_partial).await?;
+        let items = outcome.backup.items;
+        let backup = self.finish_backup(outcome, spool, is_partial).await?;
         progress.on(ProgressEvent { items, ..ProgressEvent::begin(Phase::Done) });
-        Ok(point)
+        Ok(backup)
     }
 
     /// Handles an acknowledged backup: reports findings, and updates the local cache in the
@@ -374,7 +375,7 @@ impl Engine {
         is_partial: bool,
     ) -> Result<v1::Point, BackupError> {
         let BackupRunOutcome {
-            point,
+            backup,
             previous,
             source_issues,
             has_missed,
@@ -383,13 +384,13 @@ impl Engine {
             change,
         } = outcome;
         self.has_missed = has_missed;
-        self.acknowledged_bundles.clone_from(&point.bundles);
-        self.status.head_sequence = point.sequence;
+        self.acknowledged_bundles.clone_from(&backup.bundles);
+        self.status.head_sequence = backup.sequence;
         self.status.incomplete = findings::incomplete(&source_issues);
         self.status.read_failures = read_failures;
-        self.tables.record(&previous.current.proofs, &self.env).await;
+        self.tables.record(&previous.current.source_statuses, &self.env).await;
         self.previous = Some(previous);
-        self.announce_point(point.committed_ms, is_partial);
+        self.announce_backup(backup.committed_ms, is_partial);
         if let Some(session) = &mut self.session {
             session.undecryptable_parent = None;
         }
@@ -401,9 +402,9 @@ impl Engine {
         let settled = self.commit_key_changes().await;
         self.record_head().await;
         self.report(source_issues).await;
-        self.check_for_loss(&point, change).await;
+        self.check_for_loss(&backup, change).await;
         self.synced = true;
         settled?;
-        Ok(point)
+        Ok(backup)
     }
 }

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use backup::progress::Progress;
+use backup::source::{Source, SourceConfig, SourceError, SourceOpenContext};
 use bundle::Item;
 use futures::future::{BoxFuture, join_all};
-use point::progress::Progress;
-use point::source::{Source, SourceConfig, SourceError, SourceOpenContext};
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use point::progress::Progress;
+use backup::progress::Progress;
 use proto::v1;
 use proto_types::Code;
 
@@ -23,7 +23,7 @@ impl Engine {
         request: BackupRequest,
         progress: Arc<dyn Progress>,
     ) -> Result<v1::Point, BackupError> {
-        let mut point = self.run_confirmed(request.clone(), progress.clone()).await?;
+        let mut backup = self.run_confirmed(request.clone(), progress.clone()).await?;
         // An item was renamed during the backup. The next backup finds it under its new name.
         for _ in 0..FOLLOW_UP_BACKUPS_MAX {
             if !std::mem::take(&mut self.has_missed) {
@@ -36,7 +36,7 @@ impl Engine {
                 )
                 .await
             {
-                Ok(whole) => point = whole,
+                Ok(whole) => backup = whole,
                 Err(error) => {
                     tracing::warn!(%error, "cannot back up renamed items; retrying with the next backup")
                 }
@@ -52,7 +52,7 @@ impl Engine {
                 )
                 .await
             {
-                Ok(with_keys) => point = with_keys,
+                Ok(with_keys) => backup = with_keys,
                 Err(error) => {
                     tracing::warn!(%error, "cannot apply the requested key change; retrying later")
                 }
@@ -61,7 +61,7 @@ impl Engine {
         if self.has_pending_rewraps {
             self.rewrap_keys().await;
         }
-        Ok(point)
+        Ok(backup)
     }
 
     /// Runs one backup. If a second coordinator denies the result, retries once at that

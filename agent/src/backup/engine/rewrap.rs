@@ -1,10 +1,10 @@
 //! Rewraps the cluster's older key bundles for a new recovery key after it is rotated. No backup
 //! data is moved, and the key bundles do not change.
 
+use backup::encrypt::EncryptError;
+use backup::keys::rewrap::{OpenedKeys, StoredKeys};
+use backup::store::{BackupSelector, FleetBackupStore};
 use bundle::{BundleExpectation, Kek, OpenError};
-use point::encrypt::EncryptError;
-use point::keys::rewrap::{OpenedKeys, StoredKeys};
-use point::point_store::{FleetPointStore, PointSelector};
 use proto::v1::keys_client::KeysClient;
 use proto::v1::{self, ReadPurpose};
 use proto_types::{Code, Sequence};
@@ -66,9 +66,9 @@ impl Engine {
     /// Downloads and decrypts the key files of an older backup.
     pub(super) async fn open_stored_keys(&self, sequence: u64) -> Result<OpenedKeys, BackupError> {
         let session = self.session.as_ref().ok_or(EncryptError::Lost)?;
-        let selector = PointSelector::Sequence(Sequence::new(sequence));
+        let selector = BackupSelector::Sequence(Sequence::new(sequence));
         let (client, name) = (self.client.clone(), &self.config.cluster);
-        let store = FleetPointStore::open(client, name, selector, ReadPurpose::Restore).await?;
+        let store = FleetBackupStore::open(client, name, selector, ReadPurpose::Restore).await?;
         let stored = StoredKeys::download(&store).await?;
         let expect = BundleExpectation::of(session.fleet, session.cluster);
         let wraps = self.open_older(&stored.wraps, &expect.with_id(stored.info.wraps))?;

@@ -6,14 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
-use bundle::{BundleIdentity, Keyring};
-use point::encrypt::known_blobs::KnownBlobs;
-use point::encrypt::{self, BundleSplit, EncryptError, EncryptInput, SourceReadList};
-use point::progress::{Phase, Progress, ProgressEvent};
-use point::source::{
+use backup::encrypt::known_blobs::KnownBlobs;
+use backup::encrypt::{self, BundleSplit, EncryptError, EncryptInput, SourceReadList};
+use backup::progress::{Phase, Progress, ProgressEvent};
+use backup::source::{
     MemorySource, Source, SourceConfig, SourceError, SourceIssue, SourceIssues as Paths,
     SourceOpenContext,
 };
+use bundle::{BundleIdentity, Keyring};
 use proto::v1;
 use proto::v1::catalog_client::CatalogClient;
 use proto_types::{BundleId, LogTime, Sequence};
@@ -69,7 +69,7 @@ enum ReadOutcome {
 /// The result of a successful backup run.
 pub(super) struct BackupRunOutcome {
     /// The acknowledged backup.
-    pub(super) point: v1::Point,
+    pub(super) backup: v1::Point,
     /// The decrypted state of that backup, which the next run builds on.
     pub(super) previous: PreviousBackup,
     /// Issues that occurred.
@@ -114,7 +114,7 @@ impl BackupRun<'_> {
         }
         // Change-triggered backups can run seconds apart, so they do not repeat this warning.
         for (_, pattern) in patterns.into_iter().filter(|_| !self.request.changes_only) {
-            let pattern = point::text::escape::plain(&String::from_utf8_lossy(pattern));
+            let pattern = backup::text::escape::plain(&String::from_utf8_lossy(pattern));
             tracing::warn!(source, pattern, "a pattern in the config matches nothing");
         }
         Ok(())
@@ -181,13 +181,13 @@ impl BackupRun<'_> {
             && !self.request.full
             && !self.keys_due(known)
             && assemble::is_unchanged(&surveys, known)
-            && files::proofs(&surveys, &source_issues) == known.current.proofs
+            && files::source_statuses(&surveys, &source_issues) == known.current.source_statuses
         {
-            let point = self.commit_unchanged(known).await?;
+            let backup = self.commit_unchanged(known).await?;
             return self.acknowledge_unchanged(
                 previous,
                 ItemListChanges::default(),
-                point,
+                backup,
                 source_issues,
             );
         }
@@ -247,8 +247,11 @@ impl BackupRun<'_> {
                 return Ok((Arc::new(nothing) as Arc<dyn Source>, survey, Vec::new()));
             }
             let is_retry = is_partial && config.settings.is_prefetched() && {
-                let mut proofs = previous.iter().flat_map(|previous| &previous.current.proofs);
-                proofs.any(|proof| proof.source == config.name && !findings::was_read(&proof.state))
+                let mut source_statuses =
+                    previous.iter().flat_map(|previous| &previous.current.source_statuses);
+                source_statuses.any(|status| {
+                    status.source == config.name && !findings::was_read(&status.state)
+                })
             };
             let source = match opened {
                 Some(opened) => opened?,
@@ -287,7 +290,7 @@ impl BackupRun<'_> {
         mut source_issues: SourceIssueCounts,
         mut previous: Option<PreviousBackup>,
     ) -> Result<BackupRunOutcome, BackupError> {
-        point::files::make_directory(&self.spool)?;
+        backup::files::make_directory(&self.spool)?;
         let full = self.decide(&surveys, previous.as_ref());
         let repacked = self.choose_repacked(&mut surveys, previous.as_ref(), full).await?;
         let read_keys = previous.as_ref().map_or(0, |known| known.keyring.read_keys().len());
@@ -347,12 +350,12 @@ impl BackupRun<'_> {
             has_missed =
                 self.verify_sources(&sources, &mut surveys, &mut source_issues, known).await?;
             let changes = assemble::assemble(&surveys, &mut output, known);
-            let proofs = files::proofs(&surveys, &source_issues);
+            let source_statuses = files::source_statuses(&surveys, &source_issues);
             if let Some(known) = known
                 && !self.request.full
                 && !rotated
                 && changes.is_same_list()
-                && proofs == known.current.proofs
+                && source_statuses == known.current.source_statuses
             {
                 return Ok(ReadOutcome::Unchanged(Box::new(changes)));
             }
@@ -381,8 +384,16 @@ impl BackupRun<'_> {
             // Free these before the upload, which may be slow, because they are large with very
             // many items.
             drop((output, surveys));
-            let making =
-                files.make(config, secrets, changes, proofs, metadata, known, full, rotated);
+            let making = files.make(
+                config,
+                secrets,
+                changes,
+                source_statuses,
+                metadata,
+                known,
+                full,
+                rotated,
+            );
             let made = upload.send_rest(last, has_full_bundles, Box::pin(making)).await?;
             Ok(ReadOutcome::Changed(Box::new(made)))
         };
@@ -390,14 +401,14 @@ impl BackupRun<'_> {
         match prepared {
             ReadOutcome::Unchanged(changes) => {
                 upload.end_lease().await;
-                let point = self.commit_unchanged(known.ok_or(EncryptError::Lost)?).await?;
+                let backup = self.commit_unchanged(known.ok_or(EncryptError::Lost)?).await?;
                 let outcome =
-                    self.acknowledge_unchanged(previous, *changes, point, source_issues)?;
+                    self.acknowledge_unchanged(previous, *changes, backup, source_issues)?;
                 Ok(BackupRunOutcome { read_failures, ..outcome })
             }
             ReadOutcome::Changed(made) => {
-                let point = self.commit_prepared(&upload, &made, known).await?;
-                let outcome = self.acknowledge(*made, keyring, previous, point, source_issues);
+                let backup = self.commit_prepared(&upload, &made, known).await?;
+                let outcome = self.acknowledge(*made, keyring, previous, backup, source_issues);
                 Ok(BackupRunOutcome { has_missed, read_failures, ..outcome })
             }
         }
@@ -435,9 +446,9 @@ impl BackupRun<'_> {
             let proving =
                 self.engine.env.blocking("verify a source", move || source.check_complete());
             match proving.await? {
-                Ok(proof) => {
-                    self.record_issues(source_issues, &survey.source, &proof.source_issues)?;
-                    needs_another_backup |= proof.needs_another_backup;
+                Ok(status) => {
+                    self.record_issues(source_issues, &survey.source, &status.source_issues)?;
+                    needs_another_backup |= status.needs_another_backup;
                 }
                 Err(error) => *survey = self.carry_over(&error, source_issues, previous)?,
             }
@@ -453,7 +464,7 @@ impl BackupRun<'_> {
         let shape = previous.map(|previous| DeltaStats {
             base_items: previous.base.items,
             delta_items: assemble::delta_items(surveys, previous),
-            points_since_base: previous
+            backups_since_base: previous
                 .head
                 .sequence
                 .next()

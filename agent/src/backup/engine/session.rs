@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
 
+use backup::encrypt::EncryptError;
+use backup::opened::check_head;
+use backup::store::{BackupInfo, RecencyClaim};
 use bundle::RecoveryPublic;
 use bytes::Bytes;
-use point::encrypt::EncryptError;
-use point::opened::check_head;
-use point::point_store::{PointInfo, RecencyClaim};
 use proto::fleet_client::FleetClient;
 use proto::v1::backup_client::BackupClient;
 use proto::v1::catalog_client::CatalogClient;
@@ -84,7 +84,7 @@ impl Engine {
         }
         let head = match self.session {
             None => self.open_session().await?,
-            Some(_) => self.newest_point().await?,
+            Some(_) => self.newest_backup().await?,
         };
         self.status.head_sequence = head.as_ref().map_or(0, |head| head.sequence);
         let opened = self.open_or_start_lineage(head.as_ref()).await;
@@ -93,7 +93,7 @@ impl Engine {
         if let Some(previous) = &self.previous {
             self.state_dir.store_secret().promote_if_acknowledged(&previous.keyring)?;
         }
-        self.announce_point(head.as_ref().map_or(0, |head| head.committed_ms), false);
+        self.announce_backup(head.as_ref().map_or(0, |head| head.committed_ms), false);
         self.detect_rollback();
         // An agent may have stopped between a commit and its report.
         if let Some(head) = &head {
@@ -128,9 +128,9 @@ impl Engine {
         let possible = known.map(|sequence| sequence + 1);
         if self.status.epoch == 0 && possible < response.head.as_ref().map(|head| head.sequence) {
             // The state is outdated, as after an etcd restore, and may lack requests that have run.
-            let path = self.config.state_dir.join(point::source::REQUEST_LEDGER_FILE);
+            let path = self.config.state_dir.join(backup::source::REQUEST_LEDGER_FILE);
             if path.exists() {
-                point::files::replace(&path, b"")?;
+                backup::files::replace(&path, b"")?;
             }
         }
         self.record_key_requests(response.key_orders, 0);
@@ -206,7 +206,7 @@ impl Engine {
     }
 
     /// Fetches the newest backup, after a run whose outcome is unknown.
-    async fn newest_point(&mut self) -> Result<Option<v1::Point>, BackupError> {
+    async fn newest_backup(&mut self) -> Result<Option<v1::Point>, BackupError> {
         let request = v1::GetPointRequest {
             cluster_name: self.config.cluster.clone(),
             which: Some(v1::get_point_request::Which::Newest(true)),
@@ -236,25 +236,25 @@ impl Engine {
 
     pub(super) async fn open_previous(
         &self,
-        point: &v1::Point,
+        backup: &v1::Point,
     ) -> Result<PreviousBackup, BackupError> {
         let session = self.session.as_ref().ok_or(EncryptError::Lost)?;
-        let info = PointInfo::from_wire(session.fleet, point.clone())?;
-        let mut previous = self.bundle_loader(session).open(BackupHead::from_wire(point)?).await?;
+        let info = BackupInfo::from_wire(session.fleet, backup.clone())?;
+        let mut previous = self.bundle_loader(session).open(BackupHead::from_wire(backup)?).await?;
         info.check_manifest(previous.current.sequence, &self.state_dir.signing_key().public())
             .map_err(open_error("cannot verify the previous backup"))?;
         let (hints, current) = (self.hints.clone(), previous.current.clone());
         let key = previous.head.manifest;
         let loaded =
             self.env.blocking("load hints", move || hints.load(key, &current.items)).await?;
-        let listed = listed_bundles(point)?;
+        let listed = listed_bundles(backup)?;
         let is_short = !previous.needs.is_subset(&listed);
         if is_short {
             tracing::warn!(
                 "the previous backup does not list all bundles that it needs; encrypting all data again"
             );
         }
-        previous.is_absent = point.absent_bundles > 0 || is_short;
+        previous.is_absent = backup.absent_bundles > 0 || is_short;
         // The next commit is relative to the bundles that the coordinators list.
         previous.needs = listed;
         previous.hints = loaded.unwrap_or_else(|error| {

@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, HashSet};
 
+use backup::source::loss_scope::NAMESPACE_KIND;
 use bundle::Item;
-use point::source::loss_scope::NAMESPACE_KIND;
 use serde::{Deserialize, Serialize};
 
 use super::transition::{ItemChange, SourceTransition};

@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bundle::{BlobLocation, Item, ItemKind, Piece, ProofState};
-use point::source::ancestors;
-use point::text::escape;
+use backup::source::ancestors;
+use backup::text::escape;
+use bundle::{BlobLocation, Completeness, Item, ItemKind, Piece};
 use serde::{Deserialize, Serialize};
 
 use super::transition::{SourceTransition, is_content};
@@ -96,7 +96,7 @@ impl SourceCensus {
         // An undecrypted snapshot has only a root record.
         let is_unopened = || step.live.iter().filter(|it| it.kind == ItemKind::Record).count() == 1;
         census.is_unknown =
-            matches!(state, ProofState::Failed(_)) || !step.is_complete() && is_unopened();
+            matches!(state, Completeness::Failed(_)) || !step.is_complete() && is_unopened();
         let identity = step.kind.and_then(|kind| kind.identity);
         let cluster = identity.and_then(|path| step.find(path));
         if let Some([Piece::Blob { id, .. }]) = cluster.map(|item| &item.content[..]) {

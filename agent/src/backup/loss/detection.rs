@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
+use backup::source::loss::{Damage, GroupScope};
 use bundle::Item;
-use point::source::loss::{Damage, GroupScope};
 
 use super::burst::GAP_MILLIS;
 use super::incident::LossIncident;

@@ -3,8 +3,8 @@
 
 use std::cmp::Ordering;
 
+use backup::source::loss::{Comparison, Damage, LossRules};
 use bundle::{Item, ItemKey, Manifest};
-use point::source::loss::{Comparison, Damage, LossRules};
 
 /// Number of changed items of one source and type whose content is compared per backup.
 const SAMPLE_MAX: usize = 32;
@@ -91,7 +91,7 @@ impl Sample<'_> {
     pub(super) fn compare(&self, old: &[u8], new: &[u8]) -> Option<SampleResult> {
         let damage = match self.comparison {
             Comparison::Document(compare) => compare(old, new)?,
-            _ => point::source::loss::compare(old, new)?,
+            _ => backup::source::loss::compare(old, new)?,
         };
         let rotation = (self.rules.rotation_id)(&self.old.key.path, old, new);
         let rotation = rotation.filter(|_| damage == Damage::Replaced);

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use point::source::loss_scope::ItemPlace;
+use backup::source::loss_scope::ItemPlace;
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::content_counts::{SourceCensus, SourcePart};

@@ -1,8 +1,8 @@
 //! Tests for detecting sources that became empty.
 
 use bundle::{
-    BlobId, BlobLocation, FileTime, Item, ItemKey, ItemKind, Manifest, ManifestForm,
-    ManifestTotals, Piece, Proof, ProofState,
+    BlobId, BlobLocation, Completeness, FileTime, Item, ItemKey, ItemKind, Manifest, ManifestForm,
+    ManifestTotals, Piece, SourceStatus,
 };
 use proto::v1::{self, Severity};
 use proto_types::{BundleId, Sequence};
@@ -51,7 +51,10 @@ fn manifest(number: u64, source: &str, paths: &[&str]) -> Manifest {
         form: ManifestForm::Full,
         totals: ManifestTotals::of(&items),
         items,
-        proofs: vec![Proof { source: source.to_owned(), state: ProofState::Proved }],
+        source_statuses: vec![SourceStatus {
+            source: source.to_owned(),
+            state: Completeness::Complete,
+        }],
         metadata: Default::default(),
     }
 }
@@ -123,12 +126,12 @@ fn emptied_ignores_unreadable_source() {
     let mut ledger = LossLedger::default();
     let mut kinds = Vec::new();
     for (number, state) in
-        (1..).zip([ProofState::Unproved("1 incomplete".to_owned()), ProofState::Proved])
+        (1..).zip([Completeness::Incomplete("1 incomplete".to_owned()), Completeness::Complete])
     {
-        let mut point = manifest(number, "shop", &[]);
-        point.proofs[0].state = state;
+        let mut backup = manifest(number, "shop", &[]);
+        backup.source_statuses[0].state = state;
         kinds.push(Vec::from_iter(
-            record(&mut ledger, &point, 0, true).into_iter().map(|it| it.kind),
+            record(&mut ledger, &backup, 0, true).into_iter().map(|it| it.kind),
         ));
     }
     assert_eq!(kinds, [vec![], vec!["source-empty"]]);
@@ -136,9 +139,10 @@ fn emptied_ignores_unreadable_source() {
 
 /// Returns the kind and message of each open finding after backups with these contents, taken a
 /// minute apart.
-fn findings_after(points: &[Vec<&str>]) -> Vec<(String, String)> {
+fn findings_after(backups: &[Vec<&str>]) -> Vec<(String, String)> {
     let mut ledger = LossLedger::default();
-    let found: Vec<_> = (1..).zip(points).map(|(at, paths)| look(&mut ledger, at, paths)).collect();
+    let found: Vec<_> =
+        (1..).zip(backups).map(|(at, paths)| look(&mut ledger, at, paths)).collect();
     found.last().unwrap().iter().map(|it| (it.kind.clone(), it.message.clone())).collect()
 }
 
@@ -185,7 +189,7 @@ fn emptied_finding_is_raised_until_content_returns() {
     let cluster = [&others[..], &SHOP].concat();
     let empty_shop = [&others[..], &SHOP[5..]].concat();
     let one_message = |text: &str| vec![text.to_owned()];
-    for (points, expected) in [
+    for (backups, expected) in [
         (
             vec![vec!["x", "y"], vec![]],
             one_message("the source had 2 items and now has 0; last full point: 1"),
@@ -219,8 +223,8 @@ fn emptied_finding_is_raised_until_content_returns() {
         ),
     ] {
         let messages: Vec<String> =
-            findings_after(&points).into_iter().map(|(_, message)| message).collect();
-        assert_eq!(messages, expected, "{points:?}");
+            findings_after(&backups).into_iter().map(|(_, message)| message).collect();
+        assert_eq!(messages, expected, "{backups:?}");
     }
 }
 
@@ -230,8 +234,8 @@ fn emptied_is_not_reported_for_replaced_cluster() {
     let others = (0..20).map(|n| format!("core/ConfigMap/other/{n}")).collect::<Vec<_>>();
     let first: Vec<&str> = others.iter().map(String::as_str).chain([one]).collect();
     let second = vec!["core/ConfigMap/shop/a", two];
-    let reported = |points: &[Vec<&str>]| {
-        findings_after(points).into_iter().map(|(kind, _)| kind).collect::<Vec<_>>()
+    let reported = |backups: &[Vec<&str>]| {
+        findings_after(backups).into_iter().map(|(kind, _)| kind).collect::<Vec<_>>()
     };
     const OTHER: &str = "source-other-cluster";
     assert_eq!(reported(&[first.clone(), second.clone()]), [OTHER]);
@@ -287,7 +291,7 @@ fn emptied_is_detected_even_for_small_sources() {
     let emptied = [&unmounted[..], &["data/volume/x/".to_owned()]].concat();
     let [unmounted, mounted, emptied] = [&unmounted, &mounted, &emptied]
         .map(|paths| paths.iter().map(String::as_str).collect::<Vec<_>>());
-    for (points, expected) in [
+    for (backups, expected) in [
         // Empty since the first backup.
         (vec![vec![]], vec!["source-empty"]),
         (vec![vec!["x/"], vec!["x/"]], vec!["source-empty"]),
@@ -318,8 +322,8 @@ fn emptied_is_detected_even_for_small_sources() {
         (vec![mounted.clone(), vec!["data/"]], vec![EMPTIED]),
     ] {
         let kinds: Vec<String> =
-            findings_after(&points).into_iter().map(|(kind, _)| kind).collect();
-        assert_eq!(kinds, expected, "{points:?}");
+            findings_after(&backups).into_iter().map(|(kind, _)| kind).collect();
+        assert_eq!(kinds, expected, "{backups:?}");
     }
     let [(_, message)] = &findings_after(&[mounted.clone(), emptied])[..] else { panic!("one") };
     assert!(message.starts_with("1 directory") && message.contains(" 9 items"), "{message}");
@@ -374,9 +378,9 @@ fn emptied_reports_dropped_source_until_it_returns() {
         let finding = record(&mut ledger, &manifest(number, source, paths), 0, true).into_iter();
         finding.map(|finding| (finding.kind, finding.subject, finding.message)).collect::<Vec<_>>()
     };
-    let finding = |name: &str, held: &str, point: usize| {
+    let finding = |name: &str, held: &str, backup: usize| {
         let message = format!(
-            "the source was removed from agent.toml; it had {held}; last point with that: {point}"
+            "the source was removed from agent.toml; it had {held}; last point with that: {backup}"
         );
         vec![("source-dropped".to_owned(), name.to_owned(), message)]
     };

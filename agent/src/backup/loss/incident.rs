@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use point::source::findings::raise_holding;
-use point::source::loss::Damage;
-use point::source::loss_scope::{LossScope, NAMESPACE_KIND};
-use point::source::source_finding_kinds as kinds;
+use backup::source::findings::raise_holding;
+use backup::source::loss::Damage;
+use backup::source::loss_scope::{LossScope, NAMESPACE_KIND};
+use backup::source::source_finding_kinds as kinds;
 use proto::v1;
 use proto_types::shell::quoted;
 use proto_types::{FindingKind, count};

@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
+use backup::source::loss::{Comparison, Damage};
 use bundle::Item;
-use point::source::loss::{Comparison, Damage};
 use serde::{Deserialize, Serialize};
 
 use super::ages::NameAges;

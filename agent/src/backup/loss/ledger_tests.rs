@@ -1,10 +1,10 @@
 //! Tests for detecting mass deletion and mass overwrite across backups.
 
+use backup::source::SourceKind;
 use bundle::{
-    BlobId, BlobLocation, FileTime, ItemKey, ItemKind, Manifest, ManifestForm, ManifestTotals,
-    Piece, Proof, ProofState, Xattr,
+    BlobId, BlobLocation, Completeness, FileTime, ItemKey, ItemKind, Manifest, ManifestForm,
+    ManifestTotals, Piece, SourceStatus, Xattr,
 };
-use point::source::SourceKind;
 use proto_types::{BundleId, Sequence};
 
 use super::*;
@@ -58,7 +58,10 @@ fn manifest(sequence: u64, kind: &SourceKind, content: &Content) -> Manifest {
         form: ManifestForm::Full,
         items: content.iter().map(item).collect(),
         totals: ManifestTotals::default(),
-        proofs: vec![Proof { source: "s".to_owned(), state: ProofState::Proved }],
+        source_statuses: vec![SourceStatus {
+            source: "s".to_owned(),
+            state: Completeness::Complete,
+        }],
     }
 }
 

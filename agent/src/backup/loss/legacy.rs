@@ -19,7 +19,8 @@ struct EmptiedFile {
 struct EmptiedPart {
     source: String,
     part: SourcePart,
-    point: u64,
+    #[serde(rename = "point")]
+    backup: u64,
     held: u64,
     left: u64,
     told: bool,
@@ -42,7 +43,7 @@ pub(super) fn import(bytes: &[u8], ledger: &mut LossLedger) -> Option<()> {
     let open = losses.into_iter().map(|loss| {
         let incident = LossIncident {
             part: Some(loss.part),
-            backups: [loss.point].into(),
+            backups: [loss.backup].into(),
             total: loss.held,
             left: loss.left,
             gone: loss.gone,

@@ -25,12 +25,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use backup::encrypt::EncryptError;
+use backup::files::state_files::versioned_path;
+use backup::source::SourceKind;
+use backup::source::loss::{Comparison, FILE_RULES, HEAD_BYTES};
 use bundle::{Keyring, Manifest};
 use futures::future::try_join_all;
-use point::encrypt::EncryptError;
-use point::files::state_files::versioned_path;
-use point::source::SourceKind;
-use point::source::loss::{Comparison, FILE_RULES, HEAD_BYTES};
 use proto::env::Env;
 use proto::{ApiError, v1};
 use proto_types::Code;
@@ -92,8 +92,8 @@ impl LossLedger {
     }
 
     fn record(&mut self, step: &BackupTransition<'_>, kinds: &SourceKinds<'_>) {
-        for proof in &step.current.proofs {
-            self.sources.entry(proof.source.clone()).or_default();
+        for status in &step.current.source_statuses {
+            self.sources.entry(status.source.clone()).or_default();
         }
         self.sources.retain(|source, ledger| {
             ledger.record(&SourceTransition::new(
@@ -192,15 +192,15 @@ fn backups_to_replay(
 ) -> Vec<v1::Point> {
     let mut chosen: Vec<v1::Point> = Vec::new();
     let oldest = listed.len().saturating_sub(1);
-    for (index, point) in listed.into_iter().enumerate() {
+    for (index, backup) in listed.into_iter().enumerate() {
         let is_chosen = chosen.last().is_none_or(|newer| {
             let is_due = chosen.len() < REPLAY_NEWEST
                 || index == oldest
-                || point.committed_ms / DAY_MILLIS != newer.committed_ms / DAY_MILLIS;
-            is_due && point.manifest_id != newer.manifest_id && newer.committed_ms >= start_ms
+                || backup.committed_ms / DAY_MILLIS != newer.committed_ms / DAY_MILLIS;
+            is_due && backup.manifest_id != newer.manifest_id && newer.committed_ms >= start_ms
         });
-        if is_chosen || held.contains(&point.sequence) {
-            chosen.push(point);
+        if is_chosen || held.contains(&backup.sequence) {
+            chosen.push(backup);
         }
     }
     chosen.reverse();
@@ -299,9 +299,9 @@ impl LossCheck<'_> {
         listed.retain(|it| it.lineage == newest.lineage && it.sequence <= newest.sequence);
         let mut before: Option<(BackupHead, Arc<Manifest>)> = None;
         let mut previous = (0, 0);
-        for point in backups_to_replay(listed, &held, start_ms) {
-            let after = BackupHead::from_wire(&point)?;
-            let manifest = if point.sequence == newest.sequence {
+        for backup in backups_to_replay(listed, &held, start_ms) {
+            let after = BackupHead::from_wire(&backup)?;
+            let manifest = if backup.sequence == newest.sequence {
                 Some(newest_manifest.clone())
             } else {
                 self.read_manifest(&after).await?
@@ -314,11 +314,12 @@ impl LossCheck<'_> {
                 }
             });
             let (sequence, ms) =
-                std::mem::replace(&mut previous, (point.sequence, point.committed_ms));
-            let appeared_ms = if sequence + 1 == point.sequence { point.committed_ms } else { ms };
-            self.record(change, (&point, appeared_ms), &manifest).await?;
-            if point.sequence < self.loss.ledger.reported_before {
-                self.loss.adopt(point.committed_ms, &open);
+                std::mem::replace(&mut previous, (backup.sequence, backup.committed_ms));
+            let appeared_ms =
+                if sequence + 1 == backup.sequence { backup.committed_ms } else { ms };
+            self.record(change, (&backup, appeared_ms), &manifest).await?;
+            if backup.sequence < self.loss.ledger.reported_before {
+                self.loss.adopt(backup.committed_ms, &open);
             }
         }
         self.loss.ledger.is_upgrade = false;
@@ -345,11 +346,11 @@ impl LossCheck<'_> {
     async fn record(
         &mut self,
         change: Option<CommittedChange>,
-        (point, appeared_ms): (&v1::Point, u64),
+        (backup, appeared_ms): (&v1::Point, u64),
         current: &Manifest,
     ) -> Result<(), BackupError> {
         let (config, keyring, after) =
-            (self.config, self.keyring()?, BackupHead::from_wire(point)?);
+            (self.config, self.keyring()?, BackupHead::from_wire(backup)?);
         let kinds: SourceKinds<'_> =
             config.sources.iter().map(|it| (it.name.as_str(), it.kind)).collect();
         let mut results = Vec::new();
@@ -373,16 +374,17 @@ impl LossCheck<'_> {
                 results.extend(try_join_all(comparisons).await?.into_iter().flatten());
             }
         }
-        let from =
-            change.as_ref().map_or(point.sequence.saturating_sub(1), |it| it.before.sequence.get());
+        let from = change
+            .as_ref()
+            .map_or(backup.sequence.saturating_sub(1), |it| it.before.sequence.get());
         let watched = config.sources.iter().filter(|it| it.settings.is_watched());
         let watched: Vec<&str> = watched.map(|it| it.name.as_str()).collect();
         let step = BackupTransition {
             config: &config.loss_detection,
             hash_key: *keyring.blob_id(b"strongroom loss detection").as_bytes(),
             from,
-            to: point.sequence,
-            at_ms: point.committed_ms,
+            to: backup.sequence,
+            at_ms: backup.committed_ms,
             appeared_ms,
             checked_ms: self.loss.checked_ms,
             diff: change.as_ref().map(|change| &change.diff),
@@ -406,7 +408,8 @@ impl LossCheck<'_> {
         let write = move || {
             let partial = path.with_extension("partial");
             let _ = std::fs::remove_file(&partial);
-            let mut file = point::files::create_private(&partial).map_err(std::io::Error::other)?;
+            let mut file =
+                backup::files::create_private(&partial).map_err(std::io::Error::other)?;
             file.write_all(&bytes)?;
             std::fs::rename(&partial, &path)?;
             imported.map_or(Ok(()), |old| file.sync_all().map(|()| _ = std::fs::remove_file(old)))

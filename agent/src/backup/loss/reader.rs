@@ -3,12 +3,12 @@
 
 use std::sync::Arc;
 
+use backup::store::EncryptedRange;
 use bundle::{
     BlobLocation, BundleExpectation, Item, KeyBundle, KeyBundleSecrets, Keyring, Manifest,
     OpenError, Piece,
 };
 use bytes::Bytes;
-use point::point_store::EncryptedRange;
 use proto::v1::catalog_client::CatalogClient;
 use proto::{ApiError, v1};
 use proto_types::{BundleId, Code};
@@ -181,9 +181,9 @@ pub(super) async fn list_backups(
             async move { CatalogClient::new(channel).list_points(request).await }
         });
         let page = listing.await?;
-        for point in page.points {
-            let is_done = is_last(&point);
-            all.push(point);
+        for backup in page.points {
+            let is_done = is_last(&backup);
+            all.push(backup);
             if is_done {
                 return Ok(all);
             }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use point::source::loss_scope::LossScope;
+use backup::source::loss_scope::LossScope;
 use proto::v1;
 
 use super::incident::{self, FindingContext, LossIncident, id_of};
@@ -28,7 +28,7 @@ impl SourceLedger {
             match incident::finding(context, &open) {
                 Some(finding) => raise.push(finding),
                 None => {
-                    let mut ended = point::source::findings::clear(kind, context.source);
+                    let mut ended = backup::source::findings::clear(kind, context.source);
                     ended.loss = (id != 0).then(|| v1::Loss { id, ..v1::Loss::default() });
                     clear.push(ended);
                 }
@@ -148,8 +148,8 @@ impl LossCheck<'_> {
         let is_new = |it: &LossIncident| !it.is_raised && it.part.is_none();
         let new = self.loss.incidents().filter(|(_, incident)| is_new(incident));
         if let Some(oldest) = new.filter_map(|(_, it)| it.backups.first().copied()).min() {
-            let stored = list_backups(self.loader()?, |point| point.sequence <= oldest).await?;
-            let stored: BTreeSet<u64> = stored.iter().map(|point| point.sequence).collect();
+            let stored = list_backups(self.loader()?, |backup| backup.sequence <= oldest).await?;
+            let stored: BTreeSet<u64> = stored.iter().map(|backup| backup.sequence).collect();
             let new = self.loss.incidents().filter(|(_, incident)| is_new(incident));
             new.for_each(|(_, incident)| incident.replace_pruned(&stored));
         }

@@ -1,8 +1,8 @@
 //! Decides whether enough items of a group were deleted or overwritten to count as a mass loss, and
 //! which backups precede that loss. Performs no I/O.
 
-use point::source::loss::{Damage, GroupScope};
-use point::source::loss_scope::ItemPlace;
+use backup::source::loss::{Damage, GroupScope};
+use backup::source::loss_scope::ItemPlace;
 use serde::{Deserialize, Serialize};
 
 use crate::config::LossDetectionConfig;

@@ -4,10 +4,10 @@
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
 
-use bundle::{Item, ItemKind, Manifest, Piece, ProofState};
-use point::source::SourceKind;
-use point::source::loss::{Comparison, FILE_RULES, GroupScope, LossRules};
-use point::source::loss_scope::ItemPlace;
+use backup::source::SourceKind;
+use backup::source::loss::{Comparison, FILE_RULES, GroupScope, LossRules};
+use backup::source::loss_scope::ItemPlace;
+use bundle::{Completeness, Item, ItemKind, Manifest, Piece};
 
 use super::diff::{ItemDiff, SampleResult, of_source};
 use super::threshold::GroupId;
@@ -136,12 +136,16 @@ impl<'a> SourceTransition<'a> {
     }
 
     /// Returns the source's status in the later backup, or `None` if it is not in that backup.
-    pub(super) fn state(&self) -> Option<&ProofState> {
-        self.current.proofs.iter().find(|proof| proof.source == self.source).map(|it| &it.state)
+    pub(super) fn state(&self) -> Option<&Completeness> {
+        self.current
+            .source_statuses
+            .iter()
+            .find(|status| status.source == self.source)
+            .map(|it| &it.state)
     }
 
     pub(super) fn is_complete(&self) -> bool {
-        self.state() == Some(&ProofState::Proved)
+        self.state() == Some(&Completeness::Complete)
     }
 
     /// Returns the live items whose path starts with `prefix`.

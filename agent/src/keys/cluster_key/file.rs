@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use backup::files::{HomeError, load_kek, move_durably, sync_directory, write_new};
 use bundle::Kek;
-use point::files::{HomeError, load_kek, move_durably, sync_directory, write_new};
 use proto::input_file::InputLimit;
 
 use super::{KekStorage, StoredKek};

@@ -20,7 +20,7 @@ use decide::{KekRefreshAction, before_backup};
 pub(crate) use file::{FileKekStorage, KEK_FILE, KEK_FILES, NEXT_FILE};
 pub(crate) use secret::{SecretKekStorage, wait};
 
-use point::files::HomeError;
+use backup::files::HomeError;
 
 /// The contents of the key storage.
 pub(crate) enum StoredKek {

@@ -4,9 +4,9 @@
 use std::future::Future;
 use std::path::{Path, PathBuf};
 
+use backup::files::HomeError;
 use bundle::Kek;
 use k8s_openapi::ByteString;
-use point::files::HomeError;
 use proto_types::file_text;
 use source_kubernetes::{AgentSecret, ApiFailure, SecretData, SecretLocation};
 use tokio::runtime::Handle;

@@ -4,8 +4,8 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
+use backup::files::{HomeError, io, replace};
 use k8s_openapi::ByteString;
-use point::files::{HomeError, io, replace};
 use source_kubernetes::SecretData;
 
 /// The cluster name, the coordinator addresses and the tokens that were tried.

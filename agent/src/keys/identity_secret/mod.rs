@@ -11,10 +11,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use backup::files::HomeError;
+use backup::retry_log::RetryLog;
 use bundle::Kek;
 use k8s_openapi::ByteString;
-use point::files::HomeError;
-use point::retry_log::RetryLog;
 use proto::env::Env;
 use proto_types::env::Random;
 use source_kubernetes::{AgentSecret, ApiFailure, SecretData, SecretLocation, TOKEN_ENTRY};

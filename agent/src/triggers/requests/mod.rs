@@ -95,7 +95,7 @@ async fn run_backups(
         let (origin, started) = (BackupOrigin::Requested { tasks: runs.ids() }, env.clock.now());
         let result = runs.renew_during(service.back_up_all_for(origin)).await;
         let error = match &result {
-            Ok(point) => incomplete_error(point),
+            Ok(backup) => incomplete_error(backup),
             Err(error) => Some(error.code().as_str().to_owned()),
         };
         // Without a commit, the scheduled backup stays due however long the coordinators are away.
@@ -114,10 +114,10 @@ async fn run_backups(
 }
 
 /// Returns the error of a run whose backup is not complete.
-fn incomplete_error(point: &v1::Point) -> Option<String> {
-    let incomplete = point.proofs.iter().filter(|proof| proof.state() != v1::ProofState::Proved);
-    let sources: Vec<&str> = incomplete.map(|proof| proof.source.as_str()).collect();
-    (!sources.is_empty()).then(|| point::source::drill::error_text(Code::Partial, &sources))
+fn incomplete_error(backup: &v1::Point) -> Option<String> {
+    let incomplete = backup.proofs.iter().filter(|status| status.state() != v1::ProofState::Proved);
+    let sources: Vec<&str> = incomplete.map(|status| status.source.as_str()).collect();
+    (!sources.is_empty()).then(|| backup::source::drill::error_text(Code::Partial, &sources))
 }
 
 async fn run_drills(

@@ -27,7 +27,7 @@ pub(crate) fn finding(config: &Config) -> Option<v1::Finding> {
              Kubernetes cluster"
         }
     };
-    Some(point::source::findings::raise(&BACKUPS_NOT_SCHEDULED, "", message))
+    Some(backup::source::findings::raise(&BACKUPS_NOT_SCHEDULED, "", message))
 }
 
 #[cfg(test)]

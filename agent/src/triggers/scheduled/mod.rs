@@ -102,9 +102,9 @@ async fn run_schedule(
             match service.back_up_all().await {
                 // The other sources were backed up; retry for the rest. An incomplete source may be
                 // permanently unreadable, so it is retried only three times.
-                Ok(point)
-                    if failed_sources(&point).next().is_some()
-                        || incomplete_sources(&point).next().is_some()
+                Ok(backup)
+                    if failed_sources(&backup).next().is_some()
+                        || incomplete_sources(&backup).next().is_some()
                             && pause <= INCOMPLETE_RETRY_DELAY_MAX =>
                 {
                     tokio::time::sleep(pause).await;
@@ -145,7 +145,7 @@ async fn read(env: &Env, file: PathBuf) -> Option<LogTime> {
 async fn write(env: &Env, file: PathBuf, time: LogTime) {
     let text = format!("{}\n", time.as_millis());
     let written = env
-        .blocking("save schedule state", move || point::files::replace(&file, text.as_bytes()))
+        .blocking("save schedule state", move || backup::files::replace(&file, text.as_bytes()))
         .await;
     if let Ok(Err(error)) = written {
         tracing::warn!(%error, "cannot record that the scheduled backup completed");

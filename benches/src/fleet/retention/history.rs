@@ -9,15 +9,15 @@ use anyhow::{Context, Result, bail};
 use coordinator::policy_file::PolicyFile;
 use coordinator_core::{
     AcquireEpoch, Actor, AddedBundle, AgentInstanceId, AuditSender, ChangedContent, Command,
-    CommitContent, CommitPoint, DecideChange, Fleet, InitFleet, LogContext, OpenUpload,
-    OperatorRole, Outcome, PendingChange, PerformChange, Proof, ProofState, RaiseLevel,
-    RegisterCluster, Request, RequestChange, RetentionPlan, SetPolicies, State, Voters, apply,
+    CommitBackup, CommitContent, Completeness, DecideChange, Fleet, InitFleet, LogContext,
+    OpenUpload, Outcome, PendingChange, PerformChange, RaiseLevel, RegisterCluster, Request,
+    RequestChange, RetentionPlan, SetPolicies, SourceStatus, State, UserRole, Voters, apply,
 };
 use ed25519_dalek::{Signer, SigningKey};
 use proto_types::env::{Clock, SystemClock};
 use proto_types::{
-    BundleFormat, BundleId, BundleKind, ClearHeader, ClusterId, DekId, Epoch, Generation,
-    KeyFingerprint, LeaseId, Level, LogIndex, LogTime, NodeId, PointStatement,
+    BackupStatement, BundleFormat, BundleId, BundleKind, ClearHeader, ClusterId, DekId, Epoch,
+    Generation, KeyFingerprint, LeaseId, Level, LogIndex, LogTime, NodeId,
     SUITE_AES256GCM_HKDF_SHA256, Sequence, SigningPublicKey, header_signing_input,
 };
 
@@ -25,7 +25,7 @@ use crate::process::interrupt;
 use crate::strongroom::NODES;
 
 const CLUSTERS: u128 = 2000;
-pub(super) const POINTS: u64 = 200;
+pub(super) const BACKUPS: u64 = 200;
 /// Number of consecutive backups with the same content.
 const CHANGE_EVERY: u64 = 10;
 const DAY_MS: u64 = 86_400_000;
@@ -57,7 +57,7 @@ struct HistoryGenerator<'a> {
 }
 
 pub(super) fn make(fleet: &Fleet) -> Result<GeneratedHistory> {
-    let now = LogTime::from_millis(SystemClock.now().as_millis() - POINTS * DAY_MS);
+    let now = LogTime::from_millis(SystemClock.now().as_millis() - BACKUPS * DAY_MS);
     let (key, files) = (SigningKey::from_bytes(&[7; 32]), Vec::new());
     let mut maker =
         HistoryGenerator { fleet, state: State::new(), index: FIRST_INDEX, now, files, key };
@@ -70,7 +70,7 @@ pub(super) fn make(fleet: &Fleet) -> Result<GeneratedHistory> {
     maker.run_by("bo", Command::DecideChange(DecideChange { change_id, approve: true }))?;
     let clusters = (1..=CLUSTERS).map(|n| ClusterId::from_bytes(n.to_be_bytes()));
     clusters.clone().try_for_each(|cluster| maker.register(cluster))?;
-    for day in 0..POINTS {
+    for day in 0..BACKUPS {
         interrupt::check()?;
         maker.now = maker.now.plus_millis(DAY_MS);
         clusters.clone().try_for_each(|cluster| maker.commit(cluster, day % CHANGE_EVERY == 0))?;
@@ -87,7 +87,7 @@ pub(super) fn make(fleet: &Fleet) -> Result<GeneratedHistory> {
         let verdicts =
             state.verdicts_by(cluster, RetentionPlan::of(Some(&policies), &cluster.labels), now);
         let staying = verdicts.all().filter(|(_, reasons)| !reasons.is_empty());
-        staying.flat_map(|(point, _)| &point.needs).for_each(|id| _ = going.remove(id));
+        staying.flat_map(|(backup, _)| &backup.needs).for_each(|id| _ = going.remove(id));
     }
     Ok(GeneratedHistory { state, index, change_id, files, going })
 }
@@ -102,7 +102,7 @@ impl HistoryGenerator<'_> {
     }
 
     fn run_by(&mut self, admin: &str, command: Command) -> Result<Outcome> {
-        let actor = Actor::Operator { name: admin.to_owned(), role: OperatorRole::Admin };
+        let actor = Actor::User { name: admin.to_owned(), role: UserRole::Admin };
         self.apply(Some(AuditSender { actor, certificate: None, via: NodeId::new(1) }), command)
     }
 
@@ -134,7 +134,7 @@ impl HistoryGenerator<'_> {
     }
 
     fn commit(&mut self, cluster: ClusterId, changes: bool) -> Result<()> {
-        let head = self.state.newest_point(&cluster).cloned();
+        let head = self.state.newest_backup(&cluster).cloned();
         let parent = head.as_ref().map_or(Sequence::new(0), |head| head.sequence);
         let (sequence, epoch, taken) = (parent.next(), Epoch::new(1), self.now);
         let parent_manifest = head.as_ref().map_or(BundleId::ZERO, |head| head.manifest);
@@ -159,7 +159,7 @@ impl HistoryGenerator<'_> {
         } else {
             let (fleet, key_bundle) = (self.fleet.id, head.context("no backup yet")?.key_bundle);
             let manifest = parent_manifest;
-            let statement = PointStatement {
+            let statement = BackupStatement {
                 fleet,
                 cluster,
                 lineage: 0,
@@ -173,9 +173,10 @@ impl HistoryGenerator<'_> {
                 signature: self.key.sign(&statement.signing_input()).to_bytes(),
             }
         };
-        let proofs = vec![Proof { source: "directory".to_owned(), state: ProofState::Proved }];
+        let source_statuses =
+            vec![SourceStatus { source: "directory".to_owned(), state: Completeness::Complete }];
         let (items, logical_bytes) = (1, BODY_BYTES as u64);
-        let commit = CommitPoint {
+        let commit = CommitBackup {
             origin: None,
             cluster,
             epoch,
@@ -184,11 +185,11 @@ impl HistoryGenerator<'_> {
             parent_manifest,
             taken,
             content,
-            proofs,
+            source_statuses,
             items,
             logical_bytes,
         };
-        self.run(Command::CommitPoint(Box::new(commit))).map(drop)
+        self.run(Command::CommitBackup(Box::new(commit))).map(drop)
     }
 
     fn bundle(

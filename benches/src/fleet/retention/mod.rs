@@ -15,7 +15,7 @@ use tokio::runtime::Runtime;
 
 use super::agents::{self, BackupWriter};
 use super::rates::DurableWriter;
-use super::{CLUSTER_COUNT, points, synthetic_state};
+use super::{CLUSTER_COUNT, backups, synthetic_state};
 use crate::process::{self, interrupt};
 use crate::progress::print_progress;
 use crate::report::figure::{BenchmarkReport, BetterDirection, Figure, RunSamples};
@@ -44,7 +44,7 @@ pub(super) fn measure(
     for number in 0..CLUSTER_COUNT {
         runtime.block_on(BackupWriter::start(fleet, number, None))?;
     }
-    runtime.block_on(points::load(fleet, FIRST_SNAPSHOT))?;
+    runtime.block_on(backups::load(fleet, FIRST_SNAPSHOT))?;
     let found = synthetic_state::stop_and_read_state(fleet, directory)?;
     print_progress("creating 2,000 clusters with 200 backups each");
     let made = history::make(found.state.fleet().context("no fleet")?)?;
@@ -67,8 +67,7 @@ pub(super) fn measure(
     let before =
         runtime.block_on(commit_until(&mut agent, || began.elapsed() > BASELINE_WINDOW))?;
 
-    let verb =
-        |words: &[&str]| process::run(fleet.operator().args(["--output", "json"]).args(words));
+    let verb = |words: &[&str]| process::run(fleet.user().args(["--output", "json"]).args(words));
     let change_id = made.change_id.to_string();
     let shown = verb(&["pending", "show", &change_id])?;
     let going = json(&shown)?
@@ -83,7 +82,7 @@ pub(super) fn measure(
         let meanwhile = runtime.block_on(commit_until(&mut agent, || waiting.is_finished()));
         (meanwhile, waiting.join())
     });
-    let (meanwhile, (points_gone, files_gone)) = (meanwhile?, gone.ok().context("panicked")??);
+    let (meanwhile, (backups_gone, files_gone)) = (meanwhile?, gone.ok().context("panicked")??);
     print_progress(&format!(
         "coordinator memory is {}",
         ByteCount::new(fleet.peak_resident_bytes()?)
@@ -97,7 +96,7 @@ pub(super) fn measure(
     let seconds = |ours: Duration, peer: Duration| one(ours.as_secs_f64(), peer.as_secs_f64());
     let minute = Duration::from_secs(60);
     report.add(figure("retention_shown", "s", "limit"), &seconds(shown.wall, minute / 6))?;
-    report.add(figure("retention_points_gone", "s", "limit"), &seconds(points_gone, minute))?;
+    report.add(figure("retention_points_gone", "s", "limit"), &seconds(backups_gone, minute))?;
     report.add(figure("retention_files_gone", "s", "find -delete"), &seconds(files_gone, bare))?;
     let rate = figure("retention_commits_meanwhile", "per second", "before");
     report.add(Figure { better: BetterDirection::More, ..rate }, &one(meanwhile.0, before.0))?;
@@ -143,11 +142,11 @@ fn wait_until_gone(
     process::until("pruning", DEADLINE, || {
         process::pause(rest)?;
         let asked = ["--output", "json", "policy", "show", "--cluster", &last.name];
-        let shown = json(&process::run(fleet.operator().args(asked))?)?;
-        let points = shown.pointer("/cluster/points").and_then(Value::as_u64);
-        Ok(points.filter(|points| *points < history::POINTS))
+        let shown = json(&process::run(fleet.user().args(asked))?)?;
+        let backups = shown.pointer("/cluster/points").and_then(Value::as_u64);
+        Ok(backups.filter(|backups| *backups < history::BACKUPS))
     })?;
-    let points_gone = began.elapsed();
+    let backups_gone = began.elapsed();
     for at in 0..NODES {
         let mut left: Vec<_> =
             made.going.iter().map(|id| bundle_path(&fleet.data_dir(at), id)).collect();
@@ -160,5 +159,5 @@ fn wait_until_gone(
     let mut staying = made.files.iter().filter(|(id, _)| !made.going.contains(id));
     let exists = |id| (0..NODES).all(|at| bundle_path(&fleet.data_dir(at), id).exists());
     ensure!(staying.all(|(id, _)| exists(id)), "a file that a backup needs was deleted");
-    Ok((points_gone, files_gone))
+    Ok((backups_gone, files_gone))
 }

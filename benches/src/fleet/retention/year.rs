@@ -8,7 +8,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use coordinator::policy_file::{DEFAULT, PolicyFile};
-use coordinator_core::{PointRow, RetentionCandidate, evaluate_rules};
+use coordinator_core::{BackupRow, RetentionCandidate, evaluate_rules};
 use proto_types::LogTime;
 use tokio::runtime::Runtime;
 
@@ -23,7 +23,7 @@ use crate::progress::print_progress;
 use crate::report::figure::{BenchmarkReport, BetterDirection, Figure, RunSamples};
 use crate::strongroom::BenchFleet;
 
-const POINTS: u32 = 365 * 24;
+const BACKUPS: u32 = 365 * 24;
 const FILES: usize = 500;
 /// Number of files that change in each backup.
 const CHANGED: usize = 3;
@@ -36,7 +36,7 @@ pub(in crate::fleet) fn measure(
     directory: &Path,
     report: &mut BenchmarkReport,
 ) -> Result<()> {
-    print_progress(&format!("creating {POINTS} backups"));
+    print_progress(&format!("creating {BACKUPS} backups"));
     let source = fleet.agent_directory(&agents::name(0)).join("source");
     let write = |number: usize, round: u32| {
         std::fs::write(
@@ -47,12 +47,12 @@ pub(in crate::fleet) fn measure(
     (0..FILES).try_for_each(|number| write(number, 0))?;
     let mut agent = runtime.block_on(BackupWriter::start(fleet, 0, None))?.changing(false);
     let mut random = fastrand::Rng::with_seed(1);
-    for round in 1..POINTS {
+    for round in 1..BACKUPS {
         interrupt::check()?;
         (0..CHANGED).try_for_each(|_| write(random.usize(..FILES), round))?;
         runtime.block_on(agent.write())?;
     }
-    let times: Vec<u64> = (0..POINTS).map(|hour| u64::from(hour) * HOUR_MS).collect();
+    let times: Vec<u64> = (0..BACKUPS).map(|hour| u64::from(hour) * HOUR_MS).collect();
     let [with, without] = kept_files(fleet, directory, &agents::name(0), &times)?;
     let mebibytes = |it: &KeptFiles| bytes(it.disk_bytes) / f64::from(1 << 20);
     for (name, unit, (ours, peer)) in [
@@ -89,12 +89,12 @@ pub(crate) fn kept_files(
     fleet.wait_healthy()?;
     let state = synthetic_state::stop_and_read_state(fleet, directory)?.state;
     let cluster = state.cluster_named(cluster).context("cluster not found")?;
-    let points: Vec<&PointRow> = state.points(&cluster.id).collect();
-    ensure!(points.len() == times.len(), "found {} of {} backups", points.len(), times.len());
+    let backups: Vec<&BackupRow> = state.backups(&cluster.id).collect();
+    ensure!(backups.len() == times.len(), "found {} of {} backups", backups.len(), times.len());
     let first = state.log_time().as_millis() - times.last().unwrap_or(&0);
-    let history = points.iter().zip(times).map(|(point, time)| RetentionCandidate {
+    let history = backups.iter().zip(times).map(|(backup, time)| RetentionCandidate {
         committed: LogTime::from_millis(first + time),
-        proofs: &point.proofs,
+        source_statuses: &backup.source_statuses,
         is_requested: false,
     });
     let policies = PolicyFile::parse("default", DEFAULT)?.policies;
@@ -104,7 +104,7 @@ pub(crate) fn kept_files(
         _ = kept.insert(at)
     });
     let measure = |places: BTreeSet<usize>| {
-        let needed: BTreeSet<_> = places.iter().flat_map(|at| &points[*at].needs).collect();
+        let needed: BTreeSet<_> = places.iter().flat_map(|at| &backups[*at].needs).collect();
         let files = needed.iter().map(|id| bundle_path(&fleet.data_dir(0), id).metadata());
         let files = files.collect::<Result<Vec<_>, _>>()?;
         anyhow::Ok(KeptFiles {
@@ -114,5 +114,5 @@ pub(crate) fn kept_files(
             disk_bytes: files.iter().map(|it| it.blocks() * 512).sum(),
         })
     };
-    Ok([measure(kept)?, measure((0..points.len()).collect())?])
+    Ok([measure(kept)?, measure((0..backups.len()).collect())?])
 }

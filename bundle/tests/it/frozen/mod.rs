@@ -12,7 +12,7 @@ use std::io::Write;
 use std::path::PathBuf;
 
 use bundle::{
-    BlobLocation, BlobOpener, FileTime, ItemKind, Kek, ManifestForm, Piece, ProofState,
+    BlobLocation, BlobOpener, Completeness, FileTime, ItemKind, Kek, ManifestForm, Piece,
     RecoveryPublic, RecoverySecret, SigningKey, merge, open_key_bundle, open_manifest,
     open_wraps_with_kek, open_wraps_with_recovery, verify_bytes,
 };
@@ -108,7 +108,7 @@ fn frozen_v1_files_open() {
     assert_eq!(items[6].kind, ItemKind::Symlink);
     assert_eq!(items[6].link_target, b"etc/nowhere\xff");
     assert_eq!(items[6].modified, FileTime { seconds: -3, nanos: 999_999_999 });
-    assert_eq!(full.manifest.proofs[0].state, ProofState::Proved);
+    assert_eq!(full.manifest.source_statuses[0].state, Completeness::Complete);
 
     let config = bytes("config.bundle");
     let config_id = verify_bytes(&config, &expect).unwrap().id;
@@ -138,8 +138,8 @@ fn frozen_v1_files_open() {
     assert_eq!(second.items.len(), 8);
     assert_eq!(second.items[0].key.path, b"added");
     assert_eq!(content(&second.items[2].content[0]), TINY);
-    assert_eq!(second.proofs[0].state, ProofState::Unproved("not looked at".into()));
-    assert_eq!(second.proofs[1].state, ProofState::Failed("truncated".into()));
+    assert_eq!(second.source_statuses[0].state, Completeness::Incomplete("not looked at".into()));
+    assert_eq!(second.source_statuses[1].state, Completeness::Failed("truncated".into()));
 }
 
 /// Documents how the fixtures were generated. Writes a missing file, but never overwrites one.

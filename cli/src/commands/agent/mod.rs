@@ -7,12 +7,12 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use backup::text::escape;
 use clap::{Args, Subcommand};
 use client::access::tokens::enroll::{EnrollToken, TokenKind};
 use client::files::keys;
 use client::server::agent_enrollment::{self, AgentEnrollOptions};
 use client::{Error, Result, datetime};
-use point::text::escape;
 use serde::Serialize;
 use zeroize::Zeroizing;
 

@@ -1,13 +1,13 @@
 //! `strongroom backup diff`: shows line-by-line differences between two backups of the same or
 //! different clusters.
 
+use backup::inspect::ItemListing;
+use backup::text::escape::plain;
+use backup::text::stored_text;
 use clap::Args;
 use client::Result;
 use client::backup::{BackupRef, DiffRequest, DiffView};
-use point::inspect::ItemListing;
-use point::text::escape::plain;
-use point::text::stored_text;
-use sources::history::{ChangedItem, PointDiff};
+use sources::history::{BackupDiff, ChangedItem};
 
 use super::inspect::{description_suffix, shown_path};
 use crate::commands::backup_sources::vault::SealArgs;
@@ -66,7 +66,7 @@ pub(super) async fn run(arguments: &DiffArgs, context: &Context) -> Result<()> {
 }
 
 fn describe(view: &DiffView) -> String {
-    let PointDiff { added, removed, changed } = &view.diff;
+    let BackupDiff { added, removed, changed } = &view.diff;
     let mut items: Vec<(&ItemListing, char, String)> = Vec::new();
     items.extend(added.iter().map(|item| (item, '+', description_suffix(item) + "\n")));
     items.extend(removed.iter().map(|item| (item, '-', description_suffix(item) + "\n")));

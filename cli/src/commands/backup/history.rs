@@ -3,11 +3,11 @@
 
 use std::path::PathBuf;
 
+use backup::history::ItemChangeKind;
+use backup::text::escape::plain;
 use clap::Args;
-use client::backup::{self, HistoryRequest, HistoryView, gaps_note};
+use client::backup::{HistoryRequest, HistoryView, gaps_note};
 use client::{Error, Result};
-use point::history::ItemChangeKind;
-use point::text::escape::plain;
 use proto_types::ByteCount;
 
 use crate::commands::backup_sources::vault::SealArgs;
@@ -82,7 +82,7 @@ pub(crate) async fn run(arguments: &HistoryArgs, context: &Context) -> Result<()
         lines: arguments.lines.options(),
         key_args: arguments.key.to_args(),
     };
-    let mut view = backup::history(&context.session, &request, key).await?;
+    let mut view = client::backup::history(&context.session, &request, key).await?;
     let states = view.items.iter_mut().flat_map(|item| &mut item.states);
     arguments.seal.append_to(states.filter_map(|state| state.command.as_mut()));
     context.screen.show(&view, describe)?;
@@ -113,14 +113,14 @@ fn describe(view: &HistoryView) -> String {
                 true => what.to_owned(),
                 false => format!("{what} by {}", plain(&state.attribution.to_string())),
             };
-            let points = match state.first_point == state.last_point {
+            let backups = match state.first_point == state.last_point {
                 true => state.first_point.clone(),
                 false => format!("{} to {}", state.first_point, state.last_point),
             };
             rows.push([
                 state.since_local.clone(),
                 what,
-                points,
+                backups,
                 state.size.map(|size| ByteCount::new(size).to_string()).unwrap_or_default(),
                 state.command.clone().unwrap_or_default(),
             ]);

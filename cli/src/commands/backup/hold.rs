@@ -4,9 +4,9 @@
 use clap::Args;
 use client::Result;
 use client::datetime::TimeArgumentUsage;
-use proto_types::PointName;
+use proto_types::BackupId;
 
-use crate::commands::flags::key_args::point_name;
+use crate::commands::flags::key_args::backup_id;
 use crate::commands::flags::selector::ClusterArgs;
 use crate::context::Context;
 use crate::views;
@@ -20,8 +20,8 @@ use crate::views;
   strongroom backup hold harbour@12 --until 2030-06-30")]
 pub struct HoldArgs {
     /// The backup ID, such as harbour@12
-    #[arg(value_name = "CLUSTER@NUMBER", value_parser = point_name)]
-    pub point: PointName,
+    #[arg(id = "point", value_name = "CLUSTER@NUMBER", value_parser = backup_id)]
+    pub backup: BackupId,
     /// A duration such as 90d, or the last day of the hold, such as 2027-06-30. The maximum is
     /// ten years
     #[arg(long, value_name = "DURATION|TIME")]
@@ -45,7 +45,7 @@ pub struct HoldsArgs {
 
 pub(super) async fn hold(arguments: &HoldArgs, context: &Context) -> Result<()> {
     let until = context.parse_time("--until", &arguments.until, TimeArgumentUsage::Deadline)?;
-    let view = context.connect()?.hold_backup(&arguments.point, until.time).await?;
+    let view = context.connect()?.hold_backup(&arguments.backup, until.time).await?;
     context.screen.show(&view, |view| {
         let until = views::local(&view.until, context.now.time_zone());
         format!("held         {}: it cannot be deleted until {until}\n", view.point)

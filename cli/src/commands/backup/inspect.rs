@@ -2,12 +2,12 @@
 
 use std::path::PathBuf;
 
+use backup::inspect::ItemListing;
+use backup::text::escape::plain;
+use backup::text::stored_text;
 use clap::Args;
-use client::backup::{self, BackupLocation, BackupRef, ShowOptions};
+use client::backup::{BackupLocation, BackupRef, ShowOptions};
 use client::{Error, Result};
-use point::inspect::ItemListing;
-use point::text::escape::plain;
-use point::text::stored_text;
 use proto_types::ByteCount;
 
 use super::super::flags::key_args::{OptionalKeyArgs, personal_key};
@@ -23,8 +23,8 @@ use crate::output::TextTable;
 #[group(skip)]
 pub struct BackupSelectionArgs {
     /// A backup ID such as harbour@12, or a cluster name for its newest backup
-    #[arg(value_name = "CLUSTER[@NUMBER]", value_parser = BackupRef::parse, group = "which")]
-    point: Option<BackupRef>,
+    #[arg(id = "point", value_name = "CLUSTER[@NUMBER]", value_parser = BackupRef::parse, group = "which")]
+    backup: Option<BackupRef>,
     /// The same as the CLUSTER argument
     #[arg(long, value_name = "NAME", value_parser = BackupRef::parse, group = "which")]
     cluster: Option<BackupRef>,
@@ -58,7 +58,7 @@ pub struct ShowArgs {
 
 impl BackupSelectionArgs {
     pub(super) fn backup(&self) -> Option<&BackupRef> {
-        self.point.as_ref().or(self.cluster.as_ref())
+        self.backup.as_ref().or(self.cluster.as_ref())
     }
 
     /// Returns the value of `--from` if it is a bucket.
@@ -101,10 +101,10 @@ pub(super) async fn show(arguments: &ShowArgs, context: &Context) -> Result<()> 
         .with_remedy("pass --kek, --share, --shares or --recovery-key, or set up a personal key"));
     }
     let mut options = ShowOptions { key: key.as_ref(), items, labels };
-    let view = match backup::show(&context.session, &location, &options).await {
+    let view = match client::backup::show(&context.session, &location, &options).await {
         Err(error) if is_key_optional && key.is_some() => {
             options.key = None;
-            let view = backup::show(&context.session, &location, &options).await?;
+            let view = client::backup::show(&context.session, &location, &options).await?;
             context.screen.note(&format!("the items are not listed: {}", error.cli_message()));
             view
         }

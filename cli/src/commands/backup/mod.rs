@@ -11,21 +11,21 @@ pub mod verify;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
+use backup::store::BackupSelector;
+use backup::text::escape;
 use clap::{Args, Subcommand};
-use client::backup::{BackupList, ListOptions, PointView};
+use client::backup::{BackupList, BackupView, ListOptions};
 use client::datetime::TimeArgumentUsage;
 use client::name_list::first_names;
 use client::{Error, Result};
-use point::point_store::PointSelector;
-use point::text::escape;
-use proto_types::{ByteCount, PointName};
+use proto_types::{BackupId, ByteCount};
 
 use super::flags::bucket_args::BucketArgs;
-use super::flags::key_args::point_name;
+use super::flags::key_args::backup_id;
 use crate::commands::flags::selector::ClusterArgs;
 use crate::context::Context;
 use crate::output::count;
-use crate::views::{point_rows, revoked_line, show_with_warnings};
+use crate::views::{backup_rows, revoked_line, show_with_warnings};
 
 /// Commands for backups.
 #[derive(Debug, Subcommand)]
@@ -91,13 +91,13 @@ pub struct ListArgs {
   strongroom backup export --data-dir /var/lib/strongroom --out exports")]
 pub struct ExportArgs {
     /// The backup ID; the same as the positional argument
-    #[arg(long = "backup", alias = "point",
+    #[arg(id = "point", long = "backup", alias = "point",
         value_name = "CLUSTER@NUMBER",
-        value_parser = point_name,
+        value_parser = backup_id,
         required_unless_present_any = ["offline", "cluster", "cluster_name"],
         conflicts_with_all = ["cluster", "cluster_name"]
     )]
-    pub point: Option<PointName>,
+    pub backup: Option<BackupId>,
     /// The same as the CLUSTER argument
     #[arg(long = "cluster", value_name = "NAME", conflicts_with = "cluster")]
     cluster_name: Option<String>,
@@ -137,19 +137,18 @@ async fn list(arguments: ListArgs, context: &Context) -> Result<()> {
         limit: Some(arguments.limit).filter(|limit| *limit > 0),
         stale: arguments.stale,
     };
-    let BackupList { backups: points, revoked_clusters } =
-        repository.list_backups(&options).await?;
+    let BackupList { backups, revoked_clusters } = repository.list_backups(&options).await?;
     let revoked: Vec<&str> = revoked_clusters.iter().map(String::as_str).collect();
-    let table = |points: &Vec<PointView>| match points.is_empty() {
+    let table = |backups: &Vec<BackupView>| match backups.is_empty() {
         true => "no backups\n".to_owned(),
-        false => point_rows(points, context.now.time_zone(), context.log_now()),
+        false => backup_rows(backups, context.now.time_zone(), context.log_now()),
     };
-    show_with_warnings(&context.screen, &points, table, revoked_line(&revoked).as_slice())?;
+    show_with_warnings(&context.screen, &backups, table, revoked_line(&revoked).as_slice())?;
     // Repeat this at the end, because the newest rows scroll away first.
     let mut seen = BTreeSet::new();
-    let newest = points.iter().filter(|point| seen.insert(&point.cluster));
+    let newest = backups.iter().filter(|backup| seen.insert(&backup.cluster));
     let bad: Vec<String> =
-        newest.filter(|point| !point.proved).map(|point| point.point.clone()).collect();
+        newest.filter(|backup| !backup.proved).map(|backup| backup.point.clone()).collect();
     if !bad.is_empty() {
         context.screen.note(&context.session.adapt_advice(&format!(
             "newest backups that are not complete: {}. Run `strongroom backup show ID` to see why",
@@ -163,14 +162,14 @@ async fn export(mut arguments: ExportArgs, context: &Context) -> Result<()> {
     if let Some(name) = arguments.cluster_name.take() {
         arguments.choice.cluster = Some(name);
     }
-    if let Some(point) = arguments.choice.cluster.take_if(|name| name.contains('@')) {
+    if let Some(backup) = arguments.choice.cluster.take_if(|name| name.contains('@')) {
         if arguments.choice.at.is_some() || arguments.choice.all {
             return Err(Error::usage(format!(
-                "--at and --all cannot be used with the backup ID {point}"
+                "--at and --all cannot be used with the backup ID {backup}"
             ))
             .with_remedy("pass only the cluster name, or remove the flag"));
         }
-        arguments.point = Some(point_name(&point).map_err(Error::usage)?);
+        arguments.backup = Some(backup_id(&backup).map_err(Error::usage)?);
     }
     if let Some(directory) = &arguments.offline {
         return offline::export(directory, &arguments, context).await;
@@ -178,9 +177,9 @@ async fn export(mut arguments: ExportArgs, context: &Context) -> Result<()> {
     let at = arguments.choice.at.as_ref();
     let at =
         at.map(|text| context.parse_time("--at", text, TimeArgumentUsage::AsOf)).transpose()?;
-    let newest = at.as_ref().map_or(PointSelector::Newest, |at| PointSelector::At(at.time));
-    let (cluster, selector) = match (&arguments.point, &arguments.choice.cluster) {
-        (Some(point), _) => (&point.cluster, PointSelector::Sequence(point.sequence)),
+    let newest = at.as_ref().map_or(BackupSelector::Newest, |at| BackupSelector::At(at.time));
+    let (cluster, selector) = match (&arguments.backup, &arguments.choice.cluster) {
+        (Some(backup), _) => (&backup.cluster, BackupSelector::Sequence(backup.sequence)),
         (None, Some(cluster)) => (cluster, newest),
         (None, None) => {
             return Err(Error::usage("no backup is selected: pass a backup ID or a cluster name"));

@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 
 use clap::{ArgGroup, Args};
-use client::backup::{self, BackupOptions, BackupReport, PointView};
+use client::backup::{BackupOptions, BackupReport, BackupView};
 use client::{Error, Result};
 use proto_types::{ByteCount, Code};
 
@@ -53,8 +53,8 @@ pub struct NowArgs {
 
 #[derive(serde::Serialize)]
 struct NowView<'a> {
-    #[serde(flatten)]
-    point: &'a PointView,
+    #[serde(rename = "point", flatten)]
+    backup: &'a BackupView,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     unconfirmed: bool,
 }
@@ -77,14 +77,14 @@ pub(super) async fn run(arguments: NowArgs, context: &Context) -> Result<()> {
     )?;
     let options = BackupOptions { limit_rate: arguments.limit_rate, full: arguments.full };
     let BackupReport { backup: view, incomplete, unconfirmed } =
-        backup::request_backup(&context.session, &socket, options).await?;
+        client::backup::request_backup(&context.session, &socket, options).await?;
     if unconfirmed {
         context.screen.warn(
             "the backup is unconfirmed: one coordinator acknowledged it, but the agent could not reach a \
              second one from agent.toml. Check that `strongroom backup list` shows it",
         );
     }
-    context.screen.show(&NowView { point: &view, unconfirmed }, |_| {
+    context.screen.show(&NowView { backup: &view, unconfirmed }, |_| {
         let what = match view.backup_type() {
             "unchanged" => "nothing changed".to_owned(),
             form => format!("{form}, {} added", ByteCount::new(view.added_bytes)),

@@ -3,11 +3,11 @@
 
 use std::path::Path;
 
+use backup::text::escape;
 use clap::Args;
-use client::backup::{self, OfflineExportRequest, OfflineView};
+use client::backup::{OfflineExportRequest, OfflineView};
 use client::datetime::TimeArgumentUsage;
 use client::{Error, Result};
-use point::text::escape;
 use proto_types::{ByteCount, Code};
 
 use super::ExportArgs;
@@ -40,13 +40,13 @@ pub(super) async fn export(
         .map(|text| context.parse_time("--at", text, TimeArgumentUsage::AsOf))
         .transpose()?;
     let request = OfflineExportRequest {
-        point: arguments.point.clone(),
+        point: arguments.backup.clone(),
         cluster: arguments.choice.cluster.clone(),
         at: at.clone(),
         all: arguments.choice.all,
         out: arguments.out.clone(),
     };
-    let view = backup::export_offline(&context.session, directory, &request).await?;
+    let view = client::backup::export_offline(&context.session, directory, &request).await?;
     context.screen.show(&view, describe)?;
     if let Some(at) = at.filter(|_| view.exported.is_empty() && view.incomplete.is_empty()) {
         let message = format!("no cluster has a backup at or before {}", at.description);
@@ -80,32 +80,32 @@ fn describe(view: &OfflineView) -> String {
         escape::plain(&view.fleet),
         view.log_time_local,
     );
-    for point in &view.exported {
+    for backup in &view.exported {
         text.push_str(&format!(
             "exported {} (committed {}) to {} ({}, {}, read back and verified)\n",
-            escape::plain(&point.point),
-            point.committed_local,
-            escape::path(&point.file),
-            ByteCount::new(point.bytes),
-            count(point.bundles, "bundle"),
+            escape::plain(&backup.point),
+            backup.committed_local,
+            escape::path(&backup.file),
+            ByteCount::new(backup.bytes),
+            count(backup.bundles, "bundle"),
         ));
-        if !point.proved {
+        if !backup.proved {
             text.push_str("  incomplete: not every source was read fully and passed its checks\n");
         }
-        if !point.committed_known {
+        if !backup.committed_known {
             text.push_str(
                 "  possibly uncommitted: it is in this coordinator's log, but may never have been \
                      acknowledged to the agent\n",
             );
         }
     }
-    for point in view.incomplete.iter().take(INCOMPLETE_SHOWN) {
+    for backup in view.incomplete.iter().take(INCOMPLETE_SHOWN) {
         text.push_str(&format!(
             "skipped {}: {} missing or damaged on this disk\n",
-            escape::plain(&point.point),
-            count(point.lacks.len() as u64, "bundle"),
+            escape::plain(&backup.point),
+            count(backup.lacks.len() as u64, "bundle"),
         ));
-        for lack in point.lacks.iter().take(MAX_MISSING_BUNDLES_SHOWN) {
+        for lack in backup.lacks.iter().take(MAX_MISSING_BUNDLES_SHOWN) {
             text.push_str(&format!(
                 "  {} {} ({}) {}\n",
                 lack.kind,
@@ -114,10 +114,10 @@ fn describe(view: &OfflineView) -> String {
                 lack.what
             ));
         }
-        if point.lacks.len() > MAX_MISSING_BUNDLES_SHOWN {
+        if backup.lacks.len() > MAX_MISSING_BUNDLES_SHOWN {
             text.push_str(&format!(
                 "  and {} more\n",
-                point.lacks.len() - MAX_MISSING_BUNDLES_SHOWN
+                backup.lacks.len() - MAX_MISSING_BUNDLES_SHOWN
             ));
         }
     }

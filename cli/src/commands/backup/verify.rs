@@ -1,11 +1,11 @@
 //! `strongroom backup verify`: checks the integrity of one backup, or of the newest backup of many clusters.
 
+use backup::text::escape::plain;
 use clap::{ArgGroup, Args};
-use client::backup::{self, PointKey, VerifyOutcome, VerifySummary, VerifyView};
+use client::backup::{BackupKey, VerifyOutcome, VerifySummary, VerifyView};
 use client::name_list::first_names;
 use client::selector::Selector;
 use client::{Error, Result};
-use point::text::escape::plain;
 use proto_types::{ByteCount, Code};
 
 use super::inspect::BackupSelectionArgs;
@@ -61,11 +61,11 @@ pub(super) async fn run(arguments: &VerifyArgs, context: &Context) -> Result<()>
         verify_clusters(&selector, &keys, context).await?;
         return context.require_complete_catalog(&[]);
     };
-    let view = backup::verify(&context.session, &location, &keys).await?;
+    let view = client::backup::verify(&context.session, &location, &keys).await?;
     context.screen.show(&view, |view| context.session.adapt_advice(&describe(view)))
 }
 
-async fn verify_clusters(selector: &Selector, keys: &[PointKey], context: &Context) -> Result<()> {
+async fn verify_clusters(selector: &Selector, keys: &[BackupKey], context: &Context) -> Result<()> {
     let repository = context.session.repository()?;
     let clusters = selector.select(repository.clusters().await?)?;
     if clusters.is_empty() {

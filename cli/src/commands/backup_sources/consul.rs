@@ -5,12 +5,12 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use backup::text::escape::plain;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use clap::{Args, Subcommand};
 use client::backup::formats::archive::{self, flaw_to_error, is_within};
 use client::{Error, Result};
-use point::text::escape::plain;
 use proto_types::{ByteCount, Code};
 use serde::Serialize;
 use vault_format::consul::{ConsulSnapshotKvEntry, type_name};

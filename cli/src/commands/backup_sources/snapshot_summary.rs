@@ -3,8 +3,8 @@
 
 use std::path::Path;
 
+use backup::text::escape::{self, plain};
 use client::datetime;
-use point::text::escape::{self, plain};
 use proto_types::{ByteCount, LogTime, count};
 use serde::Serialize;
 use vault_format::{Product, Server, Snapshot};

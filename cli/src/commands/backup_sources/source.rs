@@ -68,7 +68,7 @@ pub(crate) async fn run(verb: SourceCommand, context: &Context) -> Result<()> {
                     "# {}/{} cannot be backed up from this machine: {reason}",
                     app.namespace, app.name
                 );
-                text.push_str(&format!("\n{}\n", point::text::escape::plain(&message)));
+                text.push_str(&format!("\n{}\n", backup::text::escape::plain(&message)));
             }
             text.extend(app.config.iter().map(|table| format!("\n# for agent.toml\n{table}")));
         }

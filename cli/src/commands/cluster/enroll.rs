@@ -3,13 +3,13 @@
 
 use std::path::PathBuf;
 
+use backup::text::escape::plain;
 use clap::Args;
 use client::access::tokens::issuer::{EnrollTokenIssuer, EnrollTokenSpec, TokenView};
-use client::backup::PointKey;
+use client::backup::BackupKey;
 use client::keyring::recovery::LoadedRecoveryKey;
 use client::restore::agent_reinstall::{self, AgentInstaller, AgentKeysView, AgentTarget};
 use client::{Error, Result, datetime};
-use point::text::escape::plain;
 use proto_types::{Code, KeyFingerprint, LogTime};
 
 use super::keys::KubeconfigArgs;
@@ -105,15 +105,15 @@ impl OldKeysArgs {
         again: bool,
         recovery: Option<LoadedRecoveryKey>,
         context: &Context,
-    ) -> Result<Option<PointKey>> {
+    ) -> Result<Option<BackupKey>> {
         if !again && (self.kek.is_some() || self.shares.are_given()) {
             return Err(Error::usage("a new cluster has no keys to restore")
                 .with_remedy("pass --again, or omit the key"));
         }
         if let Some(path) = &self.kek {
-            return PointKey::from_cluster_key_file(path).map(Some);
+            return BackupKey::from_cluster_key_file(path).map(Some);
         }
-        let key = self.shares.load_key(None, &context.session)?.or(recovery).map(PointKey::from);
+        let key = self.shares.load_key(None, &context.session)?.or(recovery).map(BackupKey::from);
         let has_target = self.into_cluster.is_some() || self.kubeconfig.is_given();
         if key.is_none() && (has_target || self.fingerprint.is_some()) {
             return Err(Error::usage(
@@ -223,7 +223,7 @@ pub(super) async fn enroll(arguments: EnrollArgs, context: &Context) -> Result<(
 
 async fn restore_keys(
     cluster: &str,
-    key: &PointKey,
+    key: &BackupKey,
     target: &AgentTarget,
     context: &Context,
 ) -> Result<AgentKeysView> {

@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use backup::text::escape;
 use client::access::tokens::bulk::{ClusterListEntry, enroll_clusters};
 use client::access::tokens::issuer::EnrollTokenIssuer;
 use client::{Error, Result};
-use point::text::escape;
 use proto::input_file::InputLimit;
 use proto_types::{Code, check_cluster_name};
 use serde::Deserialize;

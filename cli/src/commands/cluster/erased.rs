@@ -1,10 +1,10 @@
 //! `strongroom cluster erased`: shows whether each coordinator has erased the keys of deleted
 //! clusters, and which snapshots and exports may still contain them.
 
+use backup::text::escape::plain;
 use clap::Args;
 use client::Result;
 use client::fleet::erasure::{ErasedView, KeyCopyView};
-use point::text::escape::plain;
 
 use crate::commands;
 use crate::context::Context;

@@ -6,6 +6,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use backup::text::escape::plain;
 use clap::Args;
 use client::access::AccessKeys;
 use client::fleet::clusters::{ApprovedView, RotatableKey};
@@ -15,7 +16,6 @@ use client::restore::agent_reinstall::DEFAULT_AGENT;
 use client::selector::Selector;
 use client::server::agent_pod::signing_key_fingerprint;
 use client::{Client, Error, Result};
-use point::text::escape::plain;
 use proto::v1::TaskKind;
 use serde::Serialize;
 use source_kubernetes::KubeConnection;
@@ -131,7 +131,8 @@ struct ApprovalView {
     /// The users whose grants now include the new key.
     renewed_grants: Vec<String>,
     /// The first complete backup with the new key.
-    point: Option<String>,
+    #[serde(rename = "point")]
+    backup: Option<String>,
 }
 
 pub(super) async fn rotate(arguments: &RotateArgs, kek: bool, context: &Context) -> Result<()> {
@@ -172,12 +173,12 @@ pub(super) async fn approve(arguments: &ApproveArgs, context: &Context) -> Resul
     let renewed = Box::pin(renew_grants(&client, cluster, context)).await;
     let renewed =
         renewed.inspect_err(|it| warn("personal keys cannot decrypt new backups yet", it));
-    let point = if key.approved { back_up(&client, cluster).await } else { Ok(None) };
-    let point = point.inspect_err(|it| warn("the new key has no complete backup yet", it));
+    let backup = if key.approved { back_up(&client, cluster).await } else { Ok(None) };
+    let backup = backup.inspect_err(|it| warn("the new key has no complete backup yet", it));
     let view = ApprovalView {
         key,
         renewed_grants: renewed.unwrap_or_default(),
-        point: point.unwrap_or_default(),
+        backup: backup.unwrap_or_default(),
     };
     context.screen.show(&view, |view| {
         let what = if view.key.approved { "approved" } else { "already approved" };
@@ -186,7 +187,7 @@ pub(super) async fn approve(arguments: &ApproveArgs, context: &Context) -> Resul
         if !view.renewed_grants.is_empty() {
             text += &format!("renewed the grants of {}\n", first_names(&view.renewed_grants));
         }
-        text.extend(view.point.iter().map(|point| format!("{point} is complete\n")));
+        text.extend(view.backup.iter().map(|backup| format!("{backup} is complete\n")));
         text
     })
 }

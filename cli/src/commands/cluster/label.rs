@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
+use backup::text::escape::plain;
 use clap::Args;
 use client::{Error, Result};
-use point::text::escape::plain;
 
 use crate::context::Context;
 use crate::output::Screen;

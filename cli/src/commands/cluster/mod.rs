@@ -10,11 +10,11 @@ mod token;
 
 use std::collections::BTreeMap;
 
+use backup::text::escape::plain;
 use clap::{Args, Subcommand};
 use client::files::keys as key_files;
 use client::name_list::first_names;
 use client::{Error, Result};
-use point::text::escape::plain;
 use proto_types::{SigningPublicKey, check_cluster_name};
 
 use crate::commands::flags::selector::SelectorArgs;

@@ -1,13 +1,13 @@
 //! `strongroom cluster show`: everything about one cluster, like `kubectl describe`.
 
+use backup::text::escape::plain;
 use clap::Args;
 use client::Result;
-use client::backup::{ProofView, status_word};
+use client::backup::{SourceStatusView, status_word};
 use client::fleet::cluster_detail::{ClusterDetailView, ClusterPolicyView};
 use client::fleet::status::ClusterStatusView;
 use client::fleet::verdict::verdict_cell;
 use jiff::tz::TimeZone;
-use point::text::escape::plain;
 use proto_types::{ByteCount, LogTime};
 
 use crate::context::Context;
@@ -15,7 +15,7 @@ use crate::output::{TextTable, count, is_wide};
 use crate::views::policy::{ClusterVerdictText, labels_text};
 use crate::views::protection::describe_protection;
 use crate::views::{
-    self, ClusterText, describe_problems, point_rows, revoked_line, show_with_warnings,
+    self, ClusterText, backup_rows, describe_problems, revoked_line, show_with_warnings,
 };
 
 /// Arguments of `cluster show`.
@@ -48,7 +48,13 @@ pub(super) async fn run(arguments: &ShowArgs, context: &Context) -> Result<()> {
 }
 
 fn describe(view: &ClusterDetailView, zone: &TimeZone, now: LogTime) -> String {
-    let ClusterStatusView { cluster, newest_proved, points, stored_bytes, .. } = &view.status;
+    let ClusterStatusView {
+        cluster,
+        newest_proved: newest_complete,
+        points: backups,
+        stored_bytes,
+        ..
+    } = &view.status;
     let agent = match (cluster.state(), cluster.last_seen()) {
         ("-", _) if cluster.epoch == 0 => "never connected".to_owned(),
         ("-", _) => "unknown".to_owned(),
@@ -57,9 +63,9 @@ fn describe(view: &ClusterDetailView, zone: &TimeZone, now: LogTime) -> String {
             format!("{state}, last seen {seen} ago, version {}", cluster.agent_version())
         }
     };
-    let complete = newest_proved.as_ref().map(|point| match point.condition() {
-        "complete" => point.point.clone(),
-        condition => format!("{} ({condition})", point.point),
+    let complete = newest_complete.as_ref().map(|backup| match backup.condition() {
+        "complete" => backup.point.clone(),
+        condition => format!("{} ({condition})", backup.point),
     });
     let mut facts = vec![
         ("name", cluster.name.clone()),
@@ -67,7 +73,7 @@ fn describe(view: &ClusterDetailView, zone: &TimeZone, now: LogTime) -> String {
         ("labels", labels_text(&cluster.labels)),
         ("registered", views::local(&cluster.registered, zone)),
         ("agent", agent),
-        ("stored", format!("{}, {}", count(*points, "backup"), ByteCount::new(*stored_bytes))),
+        ("stored", format!("{}, {}", count(*backups, "backup"), ByteCount::new(*stored_bytes))),
         ("last complete", complete.unwrap_or_else(|| "none".to_owned())),
     ];
     if is_wide() {
@@ -80,11 +86,11 @@ fn describe(view: &ClusterDetailView, zone: &TimeZone, now: LogTime) -> String {
     let mut text: String =
         facts.iter().map(|(name, value)| format!("{name:<14} {}\n", plain(value))).collect();
     if !view.recent_points.is_empty() {
-        text += &format!("\nRecent backups:\n{}", point_rows(&view.recent_points, zone, now));
+        text += &format!("\nRecent backups:\n{}", backup_rows(&view.recent_points, zone, now));
     }
     if !view.sources.is_empty() {
         let mut rows = TextTable::new(&["SOURCE", "STATUS", "REASON"]);
-        for ProofView { source, state, reason } in &view.sources {
+        for SourceStatusView { source, state, reason } in &view.sources {
             rows.push([
                 source.as_str(),
                 status_word(state),

@@ -4,10 +4,10 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use client::backup::PointKey;
+use client::backup::BackupKey;
 use client::keyring::recovery::LoadedRecoveryKey;
 use client::{Error, Result};
-use proto_types::PointName;
+use proto_types::BackupId;
 
 use crate::context::Context;
 use crate::terminal::identity::IDENTITY_FLAG;
@@ -88,7 +88,7 @@ impl KeyArgs {
     }
 
     /// Reads the given key, or the personal key if there is none.
-    pub(crate) fn read(&self, context: &Context) -> Result<PointKey> {
+    pub(crate) fn read(&self, context: &Context) -> Result<BackupKey> {
         self.key.read(context)?.map_or_else(|| personal_key(context), Ok)
     }
 }
@@ -110,36 +110,36 @@ impl SeveralKeyArgs {
     }
 
     /// Reads the given keys, or the personal key if there are none.
-    pub(crate) fn read(&self, context: &Context) -> Result<Vec<PointKey>> {
+    pub(crate) fn read(&self, context: &Context) -> Result<Vec<BackupKey>> {
         let keys = self.read_optional(context)?;
         if keys.is_empty() { Ok(vec![personal_key(context)?]) } else { Ok(keys) }
     }
 
     /// Reads the keys. The result is empty if none was given.
-    pub(crate) fn read_optional(&self, context: &Context) -> Result<Vec<PointKey>> {
+    pub(crate) fn read_optional(&self, context: &Context) -> Result<Vec<BackupKey>> {
         if self.kek.is_empty() {
-            return Ok(self.recovery.read(context)?.into_iter().map(PointKey::from).collect());
+            return Ok(self.recovery.read(context)?.into_iter().map(BackupKey::from).collect());
         }
-        self.kek.iter().map(PointKey::from_cluster_key_file).collect()
+        self.kek.iter().map(BackupKey::from_cluster_key_file).collect()
     }
 }
 
 impl OptionalKeyArgs {
-    pub(crate) fn read(&self, context: &Context) -> Result<Option<PointKey>> {
+    pub(crate) fn read(&self, context: &Context) -> Result<Option<BackupKey>> {
         if let Some(path) = &self.kek {
-            return PointKey::from_cluster_key_file(path).map(Some);
+            return BackupKey::from_cluster_key_file(path).map(Some);
         }
-        Ok(self.recovery.read(context)?.map(PointKey::from))
+        Ok(self.recovery.read(context)?.map(BackupKey::from))
     }
 }
 
 /// Reads the user's personal key. Fails if there is none.
-pub(crate) fn personal_key(context: &Context) -> Result<PointKey> {
-    let key = context.session.personal_key(prompt::passphrase)?.ok_or_else(PointKey::missing)?;
-    PointKey::from_personal_key(&context.session, key)
+pub(crate) fn personal_key(context: &Context) -> Result<BackupKey> {
+    let key = context.session.personal_key(prompt::passphrase)?.ok_or_else(BackupKey::missing)?;
+    BackupKey::from_personal_key(&context.session, key)
 }
 
 /// Value parser for `CLUSTER@NUMBER`.
-pub(crate) fn point_name(text: &str) -> std::result::Result<PointName, String> {
-    text.parse().map_err(|error: proto_types::PointNameError| error.to_string())
+pub(crate) fn backup_id(text: &str) -> std::result::Result<BackupId, String> {
+    text.parse().map_err(|error: proto_types::BackupIdError| error.to_string())
 }

@@ -2,12 +2,12 @@
 
 use std::path::PathBuf;
 
+use backup::restore::ItemReport;
+use backup::text::escape::plain;
 use clap::{ArgGroup, Args};
 use client::backup::BackupRef;
 use client::restore::drill::{DrillRecordView, RestoreDrillRequest, RestoreDrillView};
 use client::{Error, Result, datetime};
-use point::restore::ItemReport;
-use point::text::escape::plain;
 use proto::v1::TaskKind;
 use source_kubernetes::KubeConnection;
 
@@ -36,8 +36,8 @@ pub struct DrillArgs {
     #[command(flatten)]
     task: TaskArgs,
     /// Backup ID, or its number if you name the cluster [default: the newest backup]
-    #[arg(long = "backup", alias = "point", value_name = "ID", conflicts_with_all = ["selector", "all"])]
-    point: Option<String>,
+    #[arg(id = "point", long = "backup", alias = "point", value_name = "ID", conflicts_with_all = ["selector", "all"])]
+    backup: Option<String>,
     /// Restore the Kubernetes objects from this machine, instead of asking the agent
     #[arg(long, help_heading = SCRATCH, conflicts_with_all = ["selector", "all", "expire_after", "no_wait"])]
     to_kubernetes: bool,
@@ -68,10 +68,10 @@ pub struct DrillArgs {
 impl DrillArgs {
     /// Returns the backup that `--backup` names.
     fn named_backup(&self) -> Result<Option<BackupRef>> {
-        let Some(point) = &self.point else { return Ok(None) };
+        let Some(backup) = &self.backup else { return Ok(None) };
         let id = match self.task.names() {
-            [] | [_] if point.contains('@') => point.clone(),
-            [cluster] => format!("{cluster}@{point}"),
+            [] | [_] if backup.contains('@') => backup.clone(),
+            [cluster] => format!("{cluster}@{backup}"),
             _ => {
                 return Err(Error::usage(
                     "--backup needs a backup ID, or a number and one --cluster",
@@ -157,8 +157,8 @@ pub(crate) fn describe_record(drill: &DrillRecordView) -> String {
         millis => datetime::duration(millis),
     };
     let result = drill.error.as_ref().map_or("passed".to_owned(), |it| format!("failed ({it})"));
-    let (point, depth, items) = (&drill.point, drill.depth, count(drill.items, "item"));
-    format!("{point} {result}: depth {depth}, {items}, {duration}\n")
+    let (backup, depth, items) = (&drill.point, drill.depth, count(drill.items, "item"));
+    format!("{backup} {result}: depth {depth}, {items}, {duration}\n")
 }
 
 fn describe_restore(view: &RestoreDrillView) -> String {

@@ -63,8 +63,8 @@ pub struct ListArgs {
 #[derive(Debug, Args)]
 pub struct ShowArgs {
     /// ID of the change, from `strongroom pending list`
-    #[arg(value_name = "ID")]
-    pub act: u64,
+    #[arg(id = "act", value_name = "ID")]
+    pub id: u64,
     #[command(flatten)]
     detail: RetentionDetailArgs,
 }
@@ -73,8 +73,8 @@ pub struct ShowArgs {
 #[derive(Debug, Args)]
 pub struct DecideArgs {
     /// ID of the change, from `strongroom pending list`
-    #[arg(value_name = "ID")]
-    pub act: u64,
+    #[arg(id = "act", value_name = "ID")]
+    pub id: u64,
 }
 
 /// Arguments of `pending delay`.
@@ -122,15 +122,15 @@ async fn list(arguments: &ListArgs, context: &Context) -> Result<()> {
     context.screen.show(&view, |view| {
         let mut rows =
             TextTable::new(&["ID", "CHANGE", "CLUSTER", "REQUESTED BY", "APPROVED BY", "DUE"]);
-        for act in &view.acts {
+        for change in &view.acts {
             let dash = || "-".to_owned();
             rows.push([
-                act.act.to_string(),
-                act.what.clone(),
-                act.cluster.clone().unwrap_or_else(dash),
-                act.requested_by.clone(),
-                act.approved_by.clone().unwrap_or_else(dash),
-                crate::views::local(act.due.as_deref().unwrap_or("-"), context.now.time_zone()),
+                change.act.to_string(),
+                change.what.clone(),
+                change.cluster.clone().unwrap_or_else(dash),
+                change.requested_by.clone(),
+                change.approved_by.clone().unwrap_or_else(dash),
+                crate::views::local(change.due.as_deref().unwrap_or("-"), context.now.time_zone()),
             ]);
         }
         let delay = datetime::duration(view.delay_ms);
@@ -139,19 +139,20 @@ async fn list(arguments: &ListArgs, context: &Context) -> Result<()> {
             if view.frozen { "; log time is frozen, so no change takes effect" } else { "" };
         let listed =
             if rows.is_empty() { "No pending changes.\n".to_owned() } else { rows.render() };
-        let more = view.acts.iter().filter(|act| reduces_retention(&act.what)).map(|act| {
-            let is_alone = act.approved_by.is_none() && act.due.is_some();
-            let alone = if is_alone {
-                "; it needs no approval because there is only one admin"
-            } else {
-                ""
-            };
-            format!(
-                "Run `strongroom pending show {}` to list the backups that would be \
+        let more =
+            view.acts.iter().filter(|change| reduces_retention(&change.what)).map(|change| {
+                let is_alone = change.approved_by.is_none() && change.due.is_some();
+                let alone = if is_alone {
+                    "; it needs no approval because there is only one admin"
+                } else {
+                    ""
+                };
+                format!(
+                    "Run `strongroom pending show {}` to list the backups that would be \
                  pruned{alone}\n",
-                act.act
-            )
-        });
+                    change.act
+                )
+            });
         let more: String = more.collect();
         format!("{listed}{more}Approved changes take effect after {delay}{floor}{frozen}\n")
     })
@@ -159,13 +160,13 @@ async fn list(arguments: &ListArgs, context: &Context) -> Result<()> {
 
 async fn show(arguments: &ShowArgs, context: &Context) -> Result<()> {
     let client = context.connect()?;
-    let view = client.preview_change(arguments.act, &arguments.detail.scope()).await?;
+    let view = client.preview_change(arguments.id, &arguments.detail.scope()).await?;
     context.screen.show(&view, |view| view.describe(context.now.time_zone()))
 }
 
 async fn decide(arguments: &DecideArgs, approve: bool, context: &Context) -> Result<()> {
     let client = context.connect()?;
-    let view = client.decide_change(arguments.act, approve).await?;
+    let view = client.decide_change(arguments.id, approve).await?;
     let diff = view.diff.as_ref().map(|diff| diff.describe(context.now.time_zone()) + "\n");
     context.screen.show(&view, |view| match &view.due {
         Some(due) => format!(

@@ -178,8 +178,8 @@ async fn wait(client: &client::Client, task: TaskView, context: &Context) -> Res
     )?;
     let task = client.wait_for_task(task).await?;
     let drill = match &task.runs[..] {
-        [TaskRunView { point: Some(point), updated, .. }] if task.kind == "drill" => {
-            client.find_agent_drill(point, updated).await?
+        [TaskRunView { point: Some(backup), updated, .. }] if task.kind == "drill" => {
+            client.find_agent_drill(backup, updated).await?
         }
         _ => None,
     };

@@ -48,12 +48,12 @@ pub(super) async fn run(arguments: &AttestArgs, context: &Context) -> Result<()>
     };
     let mut attested =
         keys::attest(&given.share, &file).map_err(|error| error.during(&given.place))?;
-    let operator = context
+    let user_config = context
         .session
-        .operator_dir()
+        .user_dir()
         .ok()
         .filter(|dir| dir.join(client::connection::config::FILE).exists());
-    if !arguments.offline && operator.is_some() {
+    if !arguments.offline && user_config.is_some() {
         let recorded = context.connect()?.record_attestation(&given.share, &file).await;
         recorded.map_err(|error| match error.code() {
             Code::PermissionDenied => error.with_remedy(

@@ -3,12 +3,12 @@
 
 use std::path::{Path, PathBuf};
 
+use backup::text::escape;
 use bundle::{RecoverySecret, RecoveryShare};
 use clap::Args;
 use client::access::keys::split::{NewShares, ShareHolders, SplitOptions, split_key_for};
-use client::connection::operator_files::RECOVERY_PUB;
+use client::connection::user_files::RECOVERY_PUB;
 use client::{Error, Result};
-use point::text::escape;
 use proto_types::Code;
 use serde::Serialize;
 use zeroize::Zeroizing;

@@ -4,11 +4,11 @@
 
 use std::path::PathBuf;
 
+use backup::text::escape;
 use clap::Args;
 use client::Result;
 use client::access::keys::recover::{KeyRecoveryView, recover_keys};
-use client::backup::PointKey;
-use point::text::escape;
+use client::backup::BackupKey;
 
 use super::super::flags::key_args::RecoveryArgs;
 use crate::context::Context;
@@ -34,7 +34,7 @@ pub struct RecoverArgs {
 
 pub(super) async fn run(arguments: &RecoverArgs, context: &Context) -> Result<()> {
     let key = match &arguments.kek {
-        Some(path) => PointKey::from_cluster_key_file(path)?,
+        Some(path) => BackupKey::from_cluster_key_file(path)?,
         None => arguments.recovery.require(context)?.into(),
     };
     let RecoverArgs { from, cluster, out, .. } = arguments;
@@ -44,11 +44,11 @@ pub(super) async fn run(arguments: &RecoverArgs, context: &Context) -> Result<()
 
 fn describe(view: &KeyRecoveryView) -> String {
     let mut text = String::new();
-    for point in &view.recovered {
-        let (name, kek) = (escape::plain(&point.point), escape::path(&point.kek));
+    for backup in &view.recovered {
+        let (name, kek) = (escape::plain(&backup.point), escape::path(&backup.kek));
         text.push_str(&format!(
             "Recovered the keys of {name} to {}. To restore the backup, run:\n",
-            escape::path(&point.directory)
+            escape::path(&backup.directory)
         ));
         text.push_str(&format!("  strongroom restore --from FILE --to DIR --kek {kek}\n"));
     }

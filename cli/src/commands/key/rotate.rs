@@ -8,12 +8,12 @@
 
 use std::path::PathBuf;
 
+use backup::text::escape;
 use clap::Args;
 use client::access::keys::split::ShareHolders;
 use client::access::keys::{KeyRotatedView, RewrapResultView, RotationOptions};
 use client::keyring::recovery::{LoadedRecoveryKey, ProvidedShare};
 use client::{Client, Error, Result};
-use point::text::escape;
 use proto_types::{Code, KeyFingerprint};
 
 use super::super::flags::key_args::RecoveryArgs;
@@ -102,7 +102,7 @@ fn prove_shares(
         "{} opened on this machine; send the other holders their new files, and have them answer with those",
         count(local.len() as u64, "share")
     ));
-    let proved = share_entry::read_shares(local, None).and_then(|shares| {
+    let verified = share_entry::read_shares(local, None).and_then(|shares| {
         LoadedRecoveryKey::from_shares(&shares)?.check(key, "this rotation")?;
         let opened: Vec<String> = shares.iter().map(|it| it.share.index().to_string()).collect();
         context
@@ -110,7 +110,7 @@ fn prove_shares(
             .note(&format!("shares {} open; the others were not checked", opened.join(", ")));
         Ok(())
     });
-    proved.map_err(|error| {
+    verified.map_err(|error| {
         error.during("the recovery key was not replaced").with_remedy(
             "check the recipients, and run the command again. The holders can delete these new shares",
         )

@@ -3,10 +3,10 @@
 
 use std::path::PathBuf;
 
+use backup::text::escape;
 use clap::Args;
 use client::Result;
 use client::files::keys;
-use point::text::escape;
 
 use super::init::{InitArgs, distribute_shares};
 use crate::context::Context;

@@ -3,11 +3,11 @@
 
 use std::path::PathBuf;
 
+use backup::text::escape::plain;
 use clap::Args;
 use client::Result;
 use client::access::keys::{FleetKeyStatusView, RecoveryPubView, SharesView};
 use client::files::keys;
-use point::text::escape::plain;
 
 use crate::context::Context;
 use crate::output::count;

@@ -35,7 +35,7 @@ pub(super) async fn run(arguments: &VerifyArgs, context: &Context) -> Result<()>
 
 fn describe(view: &KeyVerifyView) -> String {
     let what = match &view.point {
-        Some(point) => point::text::escape::plain(point),
+        Some(backup) => backup::text::escape::plain(backup),
         None => format!("a key bundle of cluster {}", view.cluster_id),
     };
     let with = match &view.set {

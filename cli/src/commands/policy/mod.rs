@@ -83,8 +83,8 @@ pub struct RetentionDetailArgs {
     #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub cluster: Option<String>,
     /// With --cluster, list each backup and why it is kept or pruned
-    #[arg(long = "backups", alias = "points", requires = "cluster")]
-    pub points: bool,
+    #[arg(id = "points", long = "backups", alias = "points", requires = "cluster")]
+    pub backups: bool,
 }
 
 /// Arguments of `policy apply`.
@@ -176,6 +176,6 @@ async fn apply(arguments: &ApplyArgs, context: &Context) -> Result<()> {
 
 impl RetentionDetailArgs {
     pub(crate) fn scope(&self) -> RetentionScope {
-        RetentionScope { cluster: self.cluster.clone(), points: self.points }
+        RetentionScope { cluster: self.cluster.clone(), points: self.backups }
     }
 }

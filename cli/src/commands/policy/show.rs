@@ -27,12 +27,13 @@ pub struct ShowArgs {
     clusters: ClusterArgs,
     /// List each backup of the cluster, and why it is kept or pruned
     #[arg(
+        id = "points",
         long = "backups",
         alias = "points",
         requires = "one_cluster",
         conflicts_with = "selector"
     )]
-    points: bool,
+    backups: bool,
     /// Read from any one coordinator, without a quorum; the result may be out of date
     #[arg(long)]
     pub stale: bool,
@@ -43,7 +44,7 @@ pub(super) async fn run(arguments: &ShowArgs, context: &Context) -> Result<()> {
     let client = context.connect()?;
     let detail = RetentionScope {
         cluster: arguments.clusters.name().map(str::to_owned),
-        points: arguments.points,
+        points: arguments.backups,
     };
     let view = client.show_policies(&detail, &selector, arguments.stale).await?;
     let zone = context.now.time_zone();
@@ -71,9 +72,9 @@ pub(super) async fn run(arguments: &ShowArgs, context: &Context) -> Result<()> {
         if let Some(lines) = rollout.map(describe_rollout).filter(|lines| !lines.is_empty()) {
             text += &format!("\n{lines}");
         }
-        if let Some((set, act)) = view.waiting.as_ref().zip(view.act) {
+        if let Some((set, change_id)) = view.waiting.as_ref().zip(view.act) {
             let file = &set.file;
-            text += &format!("{file} is pending as change {act}: run `strongroom pending show {act}`\n");
+            text += &format!("{file} is pending as change {change_id}: run `strongroom pending show {change_id}`\n");
         }
         if view.frozen {
             text += "time is frozen: nothing is pruned until you run `strongroom fleet confirm-time`\n";

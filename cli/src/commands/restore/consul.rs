@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
+use backup::restore::RestoreTarget;
 use clap::Args;
 use client::Result;
-use point::restore::RestoreTarget;
 use source_vault::consul::restore::{ConsulOverrides, ConsulTarget};
 
 use super::server_env::{ServerEnvVars, variable};

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use backup::restore::RestoreTarget;
 use clap::Args;
 use client::{Error, Result, datetime};
-use point::restore::RestoreTarget;
 use proto_types::check_cluster_name;
 use source_kubernetes::restore::{ExtraObjectPolicy, KubernetesTarget};
 use source_kubernetes::{KubeConnection, OperatorRules, RestoreTransforms, YamlFileError};
@@ -105,7 +105,10 @@ impl KubernetesArgs {
         );
         let mut rules = OperatorRules::default();
         let invalid = |flag: &str, path: &Path, error: YamlFileError| {
-            Error::usage(point::text::escape::plain(&format!("{flag} {}: {error}", path.display())))
+            Error::usage(backup::text::escape::plain(&format!(
+                "{flag} {}: {error}",
+                path.display()
+            )))
         };
         for path in &self.transform {
             transforms.add_file(path).map_err(|error| invalid("--transform", path, error))?;

@@ -2,12 +2,12 @@
 //! export file, to every selected target. The plan is built and shown before anything is modified
 //! (invariant P1).
 
+mod backup;
 mod command_line;
 mod consul;
 mod kubernetes;
 mod neuvector;
 mod operands;
-mod point;
 mod server_env;
 pub(crate) mod targets;
 pub(crate) mod undo_access;
@@ -16,8 +16,8 @@ mod vault;
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
 
-use ::point::OpenedPoint;
-use ::point::restore::{ConflictPolicy, RestoreMode, RestoreOutcome, RestorePlan};
+use ::backup::OpenedBackup;
+use ::backup::restore::{ConflictPolicy, RestoreMode, RestoreOutcome, RestorePlan};
 use clap::{Args, FromArgMatches, ValueEnum};
 use client::connection::bucket_history::RUNBOOK;
 use client::datetime::BEFORE_DELETION;
@@ -73,8 +73,8 @@ pub struct RestoreArgs {
     #[arg(long, value_name = "TIME", conflicts_with = "point", help_heading = BACKUP)]
     pub at: Option<String>,
     /// Backup ID, or its number if you name the cluster
-    #[arg(long = "backup", alias = "point", value_name = "ID", help_heading = BACKUP)]
-    pub point: Option<String>,
+    #[arg(id = "point", long = "backup", alias = "point", value_name = "ID", help_heading = BACKUP)]
+    pub backup: Option<String>,
     /// Restore only the items of this loss, from its last good backup. `finding list` shows the ID
     #[arg(long, value_name = "ID", conflicts_with_all = ["at", "prune"], help_heading = BACKUP)]
     pub loss: Option<u64>,
@@ -187,16 +187,16 @@ pub(crate) async fn run(mut arguments: RestoreArgs, context: &Context) -> Result
     targets::expand_short_names(&mut arguments);
     let context = &context.reading(arguments.from.as_deref().and_then(bucket_url)).await?;
     // Detect local errors before contacting the coordinators.
-    point::prepare_server_file(&mut arguments, context)?;
+    backup::prepare_server_file(&mut arguments, context)?;
     let key =
-        arguments.key.read(context).map_err(|it| point::explain_missing_key(it, &arguments))?;
+        arguments.key.read(context).map_err(|it| backup::explain_missing_key(it, &arguments))?;
     loop {
         let request = request(&arguments, names.clone())?;
-        let backup = point::selection(&arguments, &key, &request, context).await?;
+        let backup = backup::selection(&arguments, &key, &request, context).await?;
         let printer =
             RestorePrinter { arguments: &arguments, context, has_offer: Cell::new(false) };
         match client::restore::restore(&context.session, &backup, &key, request, &printer).await {
-            Err(error) if printer.has_offer.get() => point::offer_before_deletion(error, context)?,
+            Err(error) if printer.has_offer.get() => backup::offer_before_deletion(error, context)?,
             Ok(_) if context.bucket_at.is_some() && arguments.is_to_kubernetes() => {
                 context.screen.note(&format!(
                     "do not install coordinators on a damaged bucket: recover them with --bucket-at \
@@ -271,14 +271,14 @@ struct RestorePrinter<'a> {
 impl RestoreObserver for RestorePrinter<'_> {
     fn planned(
         &self,
-        backup: &OpenedPoint,
+        backup: &OpenedBackup,
         plan: &RestorePlan<'_>,
         notes: &[String],
     ) -> Result<()> {
         if self.context.screen.is_json() {
             return Ok(());
         }
-        let mut text = point::describe_point(backup, self.context);
+        let mut text = backup::describe_backup(backup, self.context);
         text.extend(notes.iter().map(|note| format!("  {note}\n")));
         for (part, validation) in plan.validated_parts() {
             text += &plan_lines(part, validation, self.arguments.dry_run);
@@ -347,7 +347,7 @@ impl RestoreObserver for RestorePrinter<'_> {
 
     fn confirmed_fingerprint(
         &self,
-        backup: &OpenedPoint,
+        backup: &OpenedBackup,
         is_required: bool,
     ) -> Result<Option<KeyFingerprint>> {
         let can_ask = self.context.screen.captured().is_none() && prompt::is_interactive();
@@ -359,7 +359,7 @@ impl RestoreObserver for RestorePrinter<'_> {
             "Anyone who can write to the bucket could have forged this backup. Compare its signing \
              key with the\nfingerprint that you saved for cluster {}. It must be:\n  {signer}\n\
              Do the fingerprints match?",
-            ::point::text::escape::plain(&backup.info().cluster_name)
+            ::backup::text::escape::plain(&backup.info().cluster_name)
         ))?;
         Ok(Some(signer))
     }

@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use backup::restore::RestoreTarget;
 use clap::Args;
 use client::{Error, Result, datetime};
 use neuvector_format::endpoint;
-use point::restore::RestoreTarget;
 use source_http::TlsFiles;
 use source_neuvector::restore::NeuVectorTarget;
 use source_neuvector::{read_api_key, read_password, read_secret};

@@ -1,8 +1,8 @@
 //! The positional arguments of `restore`: a cluster or backup ID, then objects as `KIND/NAME`.
 
+use backup::text::escape::plain;
 use client::{Error, Result};
-use point::text::escape::plain;
-use proto_types::{PointName, check_cluster_name};
+use proto_types::{BackupId, check_cluster_name};
 use source_kubernetes::restore::ObjectReference;
 
 use super::RestoreArgs;
@@ -18,7 +18,7 @@ pub(super) fn apply(arguments: &mut RestoreArgs) -> Result<Vec<ObjectReference>>
     let selectors = [
         ("--cluster", &arguments.cluster),
         ("--at", &arguments.at),
-        ("--backup", &arguments.point),
+        ("--backup", &arguments.backup),
     ];
     if let Some((flag, _)) = selectors.into_iter().find(|(_, value)| value.is_some())
         && arguments.export_file().is_some()
@@ -46,7 +46,9 @@ pub(super) fn apply(arguments: &mut RestoreArgs) -> Result<Vec<ObjectReference>>
             }
         }
     }
-    if arguments.cluster.is_none() && arguments.point.is_none() && arguments.export_file().is_none()
+    if arguments.cluster.is_none()
+        && arguments.backup.is_none()
+        && arguments.export_file().is_none()
     {
         return Err(no_backup_selected(arguments.from.is_some()));
     }
@@ -92,7 +94,7 @@ fn select_backup(arguments: &mut RestoreArgs, operand: &str) -> Result<()> {
     let conflicts = [
         ("--cluster", arguments.cluster.is_some()),
         ("--from FILE", arguments.export_file().is_some()),
-        ("--backup", is_backup_id && arguments.point.is_some()),
+        ("--backup", is_backup_id && arguments.backup.is_some()),
         ("--at", is_backup_id && arguments.at.is_some()),
     ];
     if let Some((flag, _)) = conflicts.into_iter().find(|(_, is_given)| *is_given) {
@@ -104,8 +106,8 @@ fn select_backup(arguments: &mut RestoreArgs, operand: &str) -> Result<()> {
         return Err(Error::usage(message).with_remedy(remedy));
     }
     if is_backup_id {
-        operand.parse::<PointName>().map_err(|error| Error::usage(error.to_string()))?;
-        arguments.point = Some(operand.to_owned());
+        operand.parse::<BackupId>().map_err(|error| Error::usage(error.to_string()))?;
+        arguments.backup = Some(operand.to_owned());
     } else if check_cluster_name(operand).is_ok() {
         arguments.cluster = Some(operand.to_owned());
     } else {

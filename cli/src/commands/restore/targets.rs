@@ -1,11 +1,11 @@
 //! Selects and orders the destinations of a restore, such as a directory, Kubernetes or Vault, from
 //! its flags. To add a target, define its flags and list it here.
 
+use backup::restore::RestoreTarget;
 use clap::ArgMatches;
 use clap::parser::ValueSource;
 use client::Result;
 use client::restore::ManifestTarget;
-use point::restore::RestoreTarget;
 use source_directory::restore::DirectoryTarget;
 
 use super::operands::is_object;

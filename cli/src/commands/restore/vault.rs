@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
+use backup::restore::RestoreTarget;
 use clap::Args;
 use client::Result;
-use point::restore::RestoreTarget;
 use source_kubernetes::KubeConnection;
 use source_vault::BindingName;
 use source_vault::restore::VaultTarget;

@@ -3,10 +3,10 @@
 use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};
 
+use backup::text::escape::plain;
 use client::fleet::status::{StatusFailure, StatusReportView};
 use client::selector::Selector;
 use client::{Error, Result, datetime};
-use point::text::escape::plain;
 use serde_json::{Value, json};
 
 use super::{StatusArgs, show};

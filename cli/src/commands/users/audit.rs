@@ -67,8 +67,8 @@ pub struct ListArgs {
     #[arg(long, value_name = "ACTOR")]
     pub actor: Option<String>,
     /// Filter by action, as shown in the ACTION column: `restore`, or `commit-point` for a backup
-    #[arg(long = "action", alias = "act", value_name = "ACTION")]
-    pub act: Option<String>,
+    #[arg(id = "act", long = "action", alias = "act", value_name = "ACTION")]
+    pub action: Option<String>,
     /// The same as the CLUSTER argument
     #[arg(long, value_name = "NAME")]
     pub cluster: Option<String>,
@@ -152,8 +152,8 @@ async fn find(
     limit: u64,
     context: &Context,
 ) -> Result<Vec<EntryView>> {
-    let ListArgs { actor, act, cluster, refused, .. } = arguments.clone();
-    let mut filter = AuditFilter { since, until, actor, act, cluster, refused };
+    let ListArgs { actor, action, cluster, refused, .. } = arguments.clone();
+    let mut filter = AuditFilter { since, until, actor, act: action, cluster, refused };
     match &arguments.file {
         Some(path) => file::list(path, &filter, limit, &context.env).await,
         None => {
@@ -168,13 +168,13 @@ async fn find(
 
 /// Explains an empty list: names each filter that matches no event in the whole log, or else the combination.
 async fn warn_unmatched(arguments: &ListArgs, context: &Context) -> Result<()> {
-    let ListArgs { file, stale, act, actor, cluster, since, until, refused, .. } =
+    let ListArgs { file, stale, action, actor, cluster, since, until, refused, .. } =
         arguments.clone();
     let all = ListArgs { file, stale, ..ListArgs::default() };
     let mut is_combination = since.is_some() || until.is_some() || refused;
     let mut is_explained = false;
     for (flag, value, alone) in [
-        ("--action", &act, ListArgs { act: act.clone(), ..all.clone() }),
+        ("--action", &action, ListArgs { action: action.clone(), ..all.clone() }),
         ("--actor", &actor, ListArgs { actor: actor.clone(), ..all.clone() }),
         ("--cluster", &cluster, ListArgs { cluster: cluster.clone(), ..all.clone() }),
     ] {
@@ -211,8 +211,8 @@ async fn verify(arguments: &VerifyArgs, context: &Context) -> Result<()> {
     if let (Err(error), Some(earlier)) = (&verified, &arguments.continues)
         && error.code() == Code::Rollback
     {
-        let (file, act) = (arguments.file.clone(), Some("finish-restore".to_owned()));
-        let filter = ListArgs { file, act, ..ListArgs::default() };
+        let (file, action) = (arguments.file.clone(), Some("finish-restore".to_owned()));
+        let filter = ListArgs { file, action, ..ListArgs::default() };
         let recoveries = find(&filter, None, None, u64::MAX, context).await.unwrap_or_default();
         if let Some(error) = explain_divergence(earlier, recoveries, &context.env).await? {
             return Err(error);
@@ -224,7 +224,7 @@ async fn verify(arguments: &VerifyArgs, context: &Context) -> Result<()> {
 fn describe(view: &AuditVerificationView) -> String {
     let mut text = format!("intact: {}", count(view.head.number, "entry"));
     if let Some(file) = &view.file {
-        text = format!("{}: {text}", point::text::escape::path(file));
+        text = format!("{}: {text}", backup::text::escape::path(file));
     }
     text.push_str(&format!("\nlast hash {}\n", view.head.hash));
     if view.missing > 0 {
@@ -256,7 +256,7 @@ async fn export(arguments: &ExportArgs, context: &Context) -> Result<()> {
         format!(
             "exported {} to {}\nlast hash {}\n",
             count(view.entries, "audit event"),
-            point::text::escape::path(&view.file),
+            backup::text::escape::path(&view.file),
             view.head.hash
         )
     })

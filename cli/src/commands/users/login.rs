@@ -3,13 +3,13 @@
 use std::fmt::Write;
 use std::path::PathBuf;
 
+use backup::text::escape::{self, plain};
 use clap::Args;
 use client::access::UserKeyView;
 use client::access::login::{self, LoginMethod, LoginOptions, LoginView};
 use client::access::tokens::enroll::EnrollToken;
 use client::files::keys;
 use client::{Result, datetime, shell};
-use point::text::escape::{self, plain};
 use serde::Serialize;
 
 use super::sign_in;
@@ -159,7 +159,7 @@ fn describe(output: &LoginOutput, context: &Context) -> String {
         let _ =
             writeln!(text, "access        port forwarding in context {context} of {kubeconfig}");
     }
-    let flag = match context.has_default_operator_dir {
+    let flag = match context.has_default_user_dir {
         true => String::new(),
         false => format!(" --user-dir {}", shell::quoted(&directory)),
     };

@@ -3,5 +3,5 @@
 pub mod access;
 pub mod audit;
 pub mod login;
-pub mod operator;
 mod sign_in;
+pub mod user;

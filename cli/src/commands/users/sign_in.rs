@@ -3,10 +3,10 @@
 use std::io::Write;
 use std::process::{Command, Stdio};
 
+use backup::text::escape::{plain, plain_json};
 use client::Result;
 use client::access::login::sso::{SignInPage, SsoFlow, SsoOptions};
 use client::access::tokens::profile::SsoProfile;
-use point::text::escape::{plain, plain_json};
 
 use crate::process::platform::ALWAYS_HAS_DISPLAY;
 

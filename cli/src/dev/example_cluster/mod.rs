@@ -78,7 +78,7 @@ impl ExampleCluster {
         let path = self.file();
         let bytes = std::fs::read(&path).map_err(|error| Error::io("read", &path, &error))?;
         serde_json::from_slice(&bytes).map_err(|error| {
-            let path = point::text::escape::path(&path);
+            let path = backup::text::escape::path(&path);
             Error::new(Code::InvalidConfig, format!("cannot parse {path}: {error}"))
                 .with_remedy("use another --data directory, or remove this one")
         })

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use client::Result;
 
-use super::{DemoPoint, DemoRestoreKey};
+use super::{DemoBackup, DemoRestoreKey};
 use crate::dev::demo::Demo;
 use crate::dev::files::compare::TreeSnapshot;
 use crate::output::count;
@@ -27,16 +27,16 @@ impl Demo<'_> {
     /// Restores from the coordinators with only the recovery key.
     pub(crate) async fn recover_from_fleet(
         &mut self,
-        point: &DemoPoint,
+        backup: &DemoBackup,
         expected: &TreeSnapshot,
     ) -> Result<()> {
         self.reporter.begin("recovering from the fleet");
         let to = self.clean_path("restored/after-the-loss")?;
-        let selection = [OsStr::new("--backup"), OsStr::new(&point.name)];
+        let selection = [OsStr::new("--backup"), OsStr::new(&backup.name)];
         self.restore(&selection, &to, DemoRestoreKey::RecoveryKey, expected).await?;
         self.reporter.report(&format!(
             "Restored {} with only the recovery key. Compared {}: no differences.",
-            point.name,
+            backup.name,
             count(expected.len(), "item")
         ))
     }

@@ -13,7 +13,7 @@ pub(crate) const UPLOAD_PROGRESS: &str = "upload_progress";
 /// A coordinator started receiving a bundle.
 pub(crate) const UPLOAD_STARTED: &str = "upload_started";
 /// A backup's commit was applied.
-pub(crate) const POINT_COMMITTED: &str = "point_committed";
+pub(crate) const BACKUP_COMMITTED: &str = "point_committed";
 
 /// One line of a server's log.
 #[derive(Debug, Clone)]

@@ -11,8 +11,10 @@ use client::{Error, Result};
 use jiff::Timestamp;
 use proto_types::{ByteCount, Code};
 
-use super::DemoPoint;
-use super::events::{POINT_COMMITTED, ServerLogEvent, ServerLogs, UPLOAD_PROGRESS, UPLOAD_STARTED};
+use super::DemoBackup;
+use super::events::{
+    BACKUP_COMMITTED, ServerLogEvent, ServerLogs, UPLOAD_PROGRESS, UPLOAD_STARTED,
+};
 use crate::dev::demo::Demo;
 use crate::dev::runner::RunningCliCommand;
 use crate::dev::state::COORDINATORS;
@@ -33,7 +35,7 @@ const MAX_ATTEMPTS: u32 = 5;
 
 impl Demo<'_> {
     /// Adds a large file to the source and kills the leader during its upload.
-    pub(crate) async fn kill_leader_during_upload(&mut self) -> Result<(DemoPoint, usize)> {
+    pub(crate) async fn kill_leader_during_upload(&mut self) -> Result<(DemoBackup, usize)> {
         self.reporter.begin("losing the leader during an upload");
         self.add_incompressible()?;
         let logs = self.coordinator_logs();
@@ -61,8 +63,8 @@ impl Demo<'_> {
              was receiving {bytes}.",
             upload.server
         ))?;
-        let (point, tries) = self.finish_with_retries(running, &arguments).await?;
-        let committed = self.wait_for_commit(&logs, begun, &point).await?;
+        let (backup, tries) = self.finish_with_retries(running, &arguments).await?;
+        let committed = self.wait_for_commit(&logs, begun, &backup).await?;
         require_order(&upload, killed, &committed)?;
         let (successor, _) = self.fleet()?.leader().await?;
         let how = match tries {
@@ -71,11 +73,11 @@ impl Demo<'_> {
         };
         self.reporter.report(&format!(
             "Killed the leader in the middle of a {} upload. {} took over, and backup {} {how}.",
-            ByteCount::new(point.added_bytes),
+            ByteCount::new(backup.added_bytes),
             COORDINATORS[successor],
-            point.name
+            backup.name
         ))?;
-        Ok((point, leader))
+        Ok((backup, leader))
     }
 
     /// Restarts the killed coordinator and waits until it has caught up.
@@ -137,12 +139,12 @@ impl Demo<'_> {
         &self,
         first: RunningCliCommand,
         arguments: &[std::ffi::OsString],
-    ) -> Result<(DemoPoint, u32)> {
+    ) -> Result<(DemoBackup, u32)> {
         let mut running = first;
         let mut tries = 1;
         loop {
             match running.finish().await {
-                Ok(answer) => return Ok((DemoPoint::read(&answer)?, tries)),
+                Ok(answer) => return Ok((DemoBackup::read(&answer)?, tries)),
                 Err(error) if error.code().is_retryable() && tries < MAX_ATTEMPTS => {
                     tries += 1;
                     running = self.runner.start(arguments)?;
@@ -156,13 +158,13 @@ impl Demo<'_> {
         &self,
         logs: &ServerLogs,
         begun: Timestamp,
-        point: &DemoPoint,
+        backup: &DemoBackup,
     ) -> Result<ServerLogEvent> {
         wait::until("the commit in the coordinators' logs", COMMIT_DEADLINE, async || {
             let events = logs.since(begun);
             Ok(events.into_iter().find(|event| {
-                event.name == POINT_COMMITTED
-                    && event.number("sequence") == Some(point.sequence)
+                event.name == BACKUP_COMMITTED
+                    && event.number("sequence") == Some(backup.sequence)
                     && event.text("cluster").is_some_and(|cluster| {
                         cluster == self.cluster.id || cluster == self.cluster.name
                     })

@@ -141,7 +141,7 @@ impl Demo<'_> {
             form: bundle::ManifestForm::Full,
             items: Vec::new(),
             totals: bundle::ManifestTotals::default(),
-            proofs: Vec::new(),
+            source_statuses: Vec::new(),
             metadata: Default::default(),
         };
         let predecessor = BundleId::from_slice(&head.manifest_id).map_err(|_| unfit("manifest"))?;

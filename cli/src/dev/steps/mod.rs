@@ -31,7 +31,7 @@ const SOCKET_PATH_MAX: usize = 100;
 
 /// A backup made by the demo.
 #[derive(Debug, Clone)]
-pub(super) struct DemoPoint {
+pub(super) struct DemoBackup {
     /// `CLUSTER@SEQUENCE`.
     pub(super) name: String,
     pub(super) sequence: u64,
@@ -56,22 +56,22 @@ impl Demo<'_> {
     /// Creates the fleet unless it exists, starts the coordinators and waits for a leader.
     pub(super) async fn start_fleet(&mut self) -> Result<()> {
         self.reporter.begin("starting the fleet");
-        let operator = self.state.path("operator");
+        let user_dir = self.state.path("operator");
         let verb = if self.state.is_used_again { "Reusing the" } else { "Creating a" };
         self.reporter.detail(&format!("{verb} fleet in {}.", self.state.root().display()))?;
         if self.state.saved.stories == 0
             && !self.state.path(&format!("examples/{INCIDENT_CLUSTER}/agent")).exists()
-            && !operator.join(client::connection::config::FILE).exists()
+            && !user_dir.join(client::connection::config::FILE).exists()
         {
             // An interrupted start may have left some of the files, but no data.
             for name in COORDINATORS.into_iter().chain(["operator", LEGACY_PKI]) {
                 self.state.destroy(name)?;
             }
-            client::files::private::make_directory(&operator)?;
-            let seed = operator.join(RECOVERY_KEY);
+            client::files::private::make_directory(&user_dir)?;
+            let seed = user_dir.join(RECOVERY_KEY);
             let [key, init, out, seed_file] =
                 ["key", "init", "--out", "--seed-file"].map(OsStr::new);
-            let arguments = [key, init, out, operator.as_os_str(), seed_file, seed.as_os_str()];
+            let arguments = [key, init, out, user_dir.as_os_str(), seed_file, seed.as_os_str()];
             self.runner.run(arguments).await?;
             self.reporter.detail("Created the recovery key as five shares, any three of which rebuild it. The coordinators \
                  get only the public key. The demo also saves the private key in recovery.key.")?;
@@ -200,9 +200,9 @@ impl Demo<'_> {
     }
 
     /// Runs `backup now` and waits for the acknowledgment.
-    pub(super) async fn backup(&self) -> Result<DemoPoint> {
+    pub(super) async fn backup(&self) -> Result<DemoBackup> {
         let answer = self.runner.run(self.backup_arguments(&[])).await?;
-        DemoPoint::read(&answer)
+        DemoBackup::read(&answer)
     }
 
     /// Returns the `backup now` arguments for the demo's agent.
@@ -245,14 +245,14 @@ impl Demo<'_> {
     }
 
     /// Exports a backup to a file.
-    pub(super) async fn export(&mut self, point: &DemoPoint) -> Result<PathBuf> {
+    pub(super) async fn export(&mut self, backup: &DemoBackup) -> Result<PathBuf> {
         self.reporter.begin("exporting the newest point");
-        let file = self.state.path("exports").join(format!("{}.strongroom", point.name));
+        let file = self.state.path("exports").join(format!("{}.strongroom", backup.name));
         let arguments = [
             OsStr::new("backup"),
             OsStr::new("export"),
             OsStr::new("--backup"),
-            OsStr::new(&point.name),
+            OsStr::new(&backup.name),
             OsStr::new("--out"),
             file.as_os_str(),
         ];
@@ -260,7 +260,7 @@ impl Demo<'_> {
         let bytes = file.metadata().map_or(0, |metadata| metadata.len());
         self.reporter.detail(&format!(
             "Exported {} to an encrypted file of {}.",
-            point.name,
+            backup.name,
             ByteCount::new(bytes)
         ))?;
         Ok(file)
@@ -283,7 +283,7 @@ async fn wait_for_agent(agent: &mut ServerProcess, socket: &Path, backups: u64) 
     .await
 }
 
-impl DemoPoint {
+impl DemoBackup {
     /// Parses the JSON output of `backup now`.
     pub(super) fn read(answer: &Value) -> Result<Self> {
         let flag = |name: &str| answer.get(name).and_then(Value::as_bool).unwrap_or(false);
@@ -324,7 +324,7 @@ pub(super) fn require_equal(expected: &TreeSnapshot, found: &Path) -> Result<()>
         Code::NotEqual,
         format!(
             "{} differs from the backup in {}: {}",
-            point::text::escape::path(found),
+            backup::text::escape::path(found),
             count(differences.len() as u64, "place"),
             first.join("; ")
         ),

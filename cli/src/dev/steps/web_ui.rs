@@ -16,10 +16,10 @@ impl Demo<'_> {
     /// Starts the UI, and returns its sign-in link.
     pub(crate) async fn start_ui(&mut self) -> Result<String> {
         self.reporter.begin("starting the web UI");
-        let (context, operator) = (self.context, self.state.path("operator"));
-        let key = operator.join(RECOVERY_KEY);
-        let undo = operator.join("undo");
-        let session = Session::new(Some(operator), context.env.clone(), Arc::new(TerminalMessages))
+        let (context, user_dir) = (self.context, self.state.path("operator"));
+        let key = user_dir.join(RECOVERY_KEY);
+        let undo = user_dir.join("undo");
+        let session = Session::new(Some(user_dir), context.env.clone(), Arc::new(TerminalMessages))
             .with_undo_directory(undo);
         // Without a context, the UI restores objects as YAML files, never into the user's clusters.
         let kubeconfig = self.state.path(EMPTY_KUBECONFIG);

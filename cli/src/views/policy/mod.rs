@@ -4,10 +4,10 @@ mod prune_preview;
 
 use std::collections::BTreeMap;
 
+use backup::text::escape::plain;
 use client::datetime;
 use client::fleet::policies::views::{LabelTermView, PolicySetView, RetentionChangeView, RuleView};
 use jiff::tz::TimeZone;
-use point::text::escape::plain;
 use proto_types::{LogTime, count};
 
 use super::protection::setting_rows;
@@ -87,23 +87,24 @@ pub(crate) trait RetentionChangeText {
 
 impl RetentionChangeText for RetentionChangeView {
     fn describe(&self, what: &str, zone: &TimeZone) -> String {
-        let withdrawn =
-            self.withdrawn_act.map(|act| format!("withdrawn    pending change {act}\n"));
+        let withdrawn = self
+            .withdrawn_act
+            .map(|change_id| format!("withdrawn    pending change {change_id}\n"));
         let withdrawn = withdrawn.unwrap_or_default();
-        let Some(act) = self.act else { return format!("{withdrawn}applied      {what}\n") };
+        let Some(change_id) = self.act else { return format!("{withdrawn}applied      {what}\n") };
         let then = match self.due_ms {
             0 => {
                 format!(
-                    "needs another admin to run `strongroom pending approve {act}`, and takes effect after a delay"
+                    "needs another admin to run `strongroom pending approve {change_id}`, and takes effect after a delay"
                 )
             }
             due => format!(
-                "takes effect at {}, unless an admin runs `strongroom pending cancel {act}`",
+                "takes effect at {}, unless an admin runs `strongroom pending cancel {change_id}`",
                 datetime::local(LogTime::from_millis(due), zone)
             ),
         };
         format!(
-            "{withdrawn}requested    pending change {act}: {what}\nThis change keeps fewer backups, so it \
+            "{withdrawn}requested    pending change {change_id}: {what}\nThis change keeps fewer backups, so it \
              {then}.\nAny rule that keeps more backups is already in effect.\n"
         )
     }

@@ -31,7 +31,7 @@ pub(crate) trait ClusterVerdictText {
     fn pruned_ranges_text(&self) -> String;
     /// Formats the rule changes, such as `daily: 14 -> 7`, or returns `None` if there are none.
     fn change_text(&self) -> Option<String>;
-    fn point_rows(&self, zone: &TimeZone) -> String;
+    fn backup_rows(&self, zone: &TimeZone) -> String;
     /// Renders the cluster's effective rules and where each is defined.
     fn describe_rule_origins(&self, file: &str, zone: &TimeZone) -> String;
 }
@@ -68,14 +68,14 @@ impl ClusterVerdictText for ClusterVerdictView {
         (!changed.is_empty()).then(|| changed.join(", "))
     }
 
-    fn point_rows(&self, zone: &TimeZone) -> String {
+    fn backup_rows(&self, zone: &TimeZone) -> String {
         let mut rows = TextTable::new(&["BACKUP", "COMMITTED", "ACTION", "REASON"]);
-        for point in &self.verdicts {
+        for backup in &self.verdicts {
             rows.push([
-                format!("{}@{}", self.cluster, point.sequence),
-                datetime::local(LogTime::from_millis(point.committed_ms), zone),
-                if point.stays { "keep" } else { "prune" }.to_owned(),
-                point.reasons.join("; "),
+                format!("{}@{}", self.cluster, backup.sequence),
+                datetime::local(LogTime::from_millis(backup.committed_ms), zone),
+                if backup.stays { "keep" } else { "prune" }.to_owned(),
+                backup.reasons.join("; "),
             ]);
         }
         if rows.is_empty() { String::new() } else { rows.render() }
@@ -83,13 +83,14 @@ impl ClusterVerdictText for ClusterVerdictView {
 
     fn describe_rule_origins(&self, file: &str, zone: &TimeZone) -> String {
         let head = format!("{} with {}", self.cluster, labels_text(&self.now.labels));
-        let waits =
-            |act| format!("a label change is pending: run `strongroom pending show {act}`\n");
-        let points = self.point_rows(zone) + &self.labels_act.map(waits).unwrap_or_default();
+        let waits = |change_id| {
+            format!("a label change is pending: run `strongroom pending show {change_id}`\n")
+        };
+        let backups = self.backup_rows(zone) + &self.labels_act.map(waits).unwrap_or_default();
         let all = count(self.points, "backup");
         let Some((name, most)) = self.now.time_zone.as_ref().zip(self.now.points_most) else {
             return format!(
-                "{head}: no policy sets `keep` for this cluster, so all backups are kept ({all})\n{points}"
+                "{head}: no policy sets `keep` for this cluster, so all backups are kept ({all})\n{backups}"
             );
         };
         let mut rows = TextTable::new(&["KEEP", "POLICY", "DEFINED IN", "OVERRIDES"]);
@@ -111,7 +112,7 @@ impl ClusterVerdictText for ClusterVerdictView {
         };
         format!(
             "{head}, time zone {name}\n{}{all} stored; the rules keep at most {most}, plus protected backups{going}\n\
-             {points}",
+             {backups}",
             rows.render()
         )
     }
@@ -127,7 +128,7 @@ impl VerdictsText for VerdictsView {
     fn describe(&self, zone: &TimeZone) -> String {
         let mut rows =
             TextTable::new(&["CLUSTER", "KEEP", "BACKUPS", "TO PRUNE", "NUMBERS", "FREES"]);
-        let mut points = String::new();
+        let mut backups = String::new();
         let mut clusters: Vec<&ClusterVerdictView> = self.clusters.iter().collect();
         clusters.sort_by_key(|cluster| &cluster.cluster);
         for cluster in clusters {
@@ -144,7 +145,7 @@ impl VerdictsText for VerdictsView {
                     size(cluster.bytes_freed),
                 ]);
             }
-            points += &cluster.point_rows(zone);
+            backups += &cluster.backup_rows(zone);
         }
         let mut text = self.cluster_limit.as_deref().map(limit_line).unwrap_or_default();
         let scope =
@@ -157,7 +158,7 @@ impl VerdictsText for VerdictsView {
             }
             false => rows.render(),
         };
-        text += &points;
+        text += &backups;
         text += &match self.points_going {
             0 => format!("no backups would be pruned today{scope}\n"),
             going => format!(
@@ -165,7 +166,7 @@ impl VerdictsText for VerdictsView {
                 count(going, "backup"),
                 size(self.bytes_freed),
                 count(self.bundles_freed, "bundle"),
-                if points.is_empty() {
+                if backups.is_empty() {
                     "; add `--cluster NAME --backups` to see the reasons"
                 } else {
                     ""

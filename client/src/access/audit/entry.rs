@@ -1,6 +1,6 @@
 //! Audit log entries in their JSON form, from which the hash chain can be recomputed.
 
-use coordinator_core::{Actor, AuditEntry, AuditHead, AuditSender, AuditSubject, OperatorRole};
+use coordinator_core::{Actor, AuditEntry, AuditHead, AuditSender, AuditSubject, UserRole};
 use proto::v1;
 use proto_types::{LogIndex, LogTime, NodeId, Sequence};
 use serde::{Deserialize, Serialize};
@@ -134,7 +134,7 @@ impl EntryView {
     /// Converts an entry that was read from a file.
     pub fn of_entry(entry: &AuditEntry, hash: [u8; 32]) -> Self {
         let role = match &entry.sender.actor {
-            Actor::Operator { role, .. } => Some(role.as_str().to_owned()),
+            Actor::User { role, .. } => Some(role.as_str().to_owned()),
             _ => None,
         };
         Self {
@@ -177,9 +177,9 @@ impl EntryView {
     pub fn entry(&self) -> Option<AuditEntry> {
         let node = || self.actor.name.parse().ok().map(NodeId::new);
         let actor = match &*self.actor.kind {
-            "operator" => Actor::Operator {
+            "operator" => Actor::User {
                 name: self.actor.name.clone(),
-                role: [OperatorRole::Viewer, OperatorRole::Operator, OperatorRole::Admin]
+                role: [UserRole::Viewer, UserRole::Operator, UserRole::Admin]
                     .into_iter()
                     .find(|role| Some(role.as_str()) == self.actor.role.as_deref())?,
             },

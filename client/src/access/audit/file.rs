@@ -14,10 +14,10 @@ use std::io::{BufRead, BufReader, BufWriter, Read, Seek, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use backup::files::durable;
 use coordinator_core::AuditHead;
 use coordinator_core::codec::encode_audit_entry;
 use coordinator_snapshot::SnapshotFileError;
-use point::files::durable;
 use proto::env::Env;
 use proto::{input_file, v1};
 use proto_types::{Code, FleetId, LogTime};

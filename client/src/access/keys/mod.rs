@@ -7,14 +7,14 @@ pub mod verify;
 
 use std::path::PathBuf;
 
+use backup::keys::rewrap::StoredKeys;
+use backup::store::BackupSelector;
+use backup::text::escape;
 use bundle::{
     PreviousRecoveryKey, RecoveryPublic, RecoveryPublicFile, RecoverySecret, RecoveryShare,
     ShareDigests,
 };
 use bytes::Bytes;
-use point::keys::rewrap::StoredKeys;
-use point::point_store::PointSelector;
-use point::text::escape;
 use proto::v1::keys_client::KeysClient;
 use proto::v1::{self, ReadPurpose};
 use proto_types::env::Random;
@@ -22,7 +22,7 @@ use proto_types::{Code, FleetId, Sequence};
 use serde::Serialize;
 
 use self::split::{NewShares, ShareHolders, SplitOptions, split_key_for};
-use crate::backup::lease_point;
+use crate::backup::lease_backup;
 use crate::datetime::format_millis;
 use crate::keyring::recovery::LoadedRecoveryKey;
 use crate::keyring::recovery_chain::{former_of, recovery_of};
@@ -487,9 +487,9 @@ impl Client {
         recovery: &LoadedRecoveryKey,
         newest: &RecoveryPublic,
     ) -> Result<()> {
-        let selector = PointSelector::Sequence(Sequence::new(pending.sequence));
+        let selector = BackupSelector::Sequence(Sequence::new(pending.sequence));
         let purpose = ReadPurpose::Restore;
-        let store = lease_point(self.session(), self.clone(), cluster, selector, purpose).await?;
+        let store = lease_backup(self.session(), self.clone(), cluster, selector, purpose).await?;
         let stored = StoredKeys::download(&*store).await?;
         let opened = stored
             .open_with_recovery(recovery.secret())

@@ -3,16 +3,20 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use point::text::escape;
-use point::{DecryptionKey, OpenedPoint};
+use backup::text::escape;
+use backup::{DecryptionKey, OpenedBackup};
 use proto::input_file::InputLimit;
-use proto_types::{Code, PointName, check_cluster_name};
+use proto_types::{BackupId, Code, check_cluster_name};
 use serde::Serialize;
 use zeroize::Zeroizing;
 
-use crate::backup::{PointKey, TrustView, open_export_file};
+use crate::backup::{BackupKey, TrustView, open_export_file};
 use crate::files::private;
 use crate::{Error, Result, Session};
+
+// The released name.
+#[doc(hidden)]
+pub use self::RecoveredBackupView as RecoveredPointView;
 
 /// The file names match those in an agent's directory.
 const KEK: &str = "kek.key";
@@ -25,12 +29,12 @@ pub struct KeyRecoveryView {
     /// The fingerprint of the recovery key, if that was used.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fingerprint: Option<String>,
-    pub recovered: Vec<RecoveredPointView>,
+    pub recovered: Vec<RecoveredBackupView>,
 }
 
 /// The key files of one backup.
 #[derive(Debug, Serialize)]
-pub struct RecoveredPointView {
+pub struct RecoveredBackupView {
     pub point: String,
     pub cluster_id: String,
     pub directory: PathBuf,
@@ -44,7 +48,7 @@ pub struct RecoveredPointView {
 
 /// The key files of one backup, before they are written.
 struct RecoveredKeyFiles {
-    view: RecoveredPointView,
+    view: RecoveredBackupView,
     files: Vec<(PathBuf, Zeroizing<String>)>,
 }
 
@@ -55,7 +59,7 @@ pub async fn recover_keys(
     from: &[PathBuf],
     clusters: &[String],
     out: &Path,
-    key: &PointKey,
+    key: &BackupKey,
     session: &Session,
 ) -> Result<KeyRecoveryView> {
     let fingerprint = match key.opener() {
@@ -67,7 +71,7 @@ pub async fn recover_keys(
     for file in from {
         // Accept a damaged export, because the keys are verified independently of the other data.
         let found = open_export_file(session, file, true).await?;
-        let name = found.store.point().cluster_name.clone();
+        let name = found.store.backup().cluster_name.clone();
         if !clusters.is_empty() && !clusters.contains(&name) {
             continue;
         }
@@ -95,14 +99,14 @@ pub async fn recover_keys(
     Ok(KeyRecoveryView { fingerprint, recovered })
 }
 
-fn keys_of(opened: &OpenedPoint, out: &Path) -> Result<RecoveredKeyFiles> {
+fn keys_of(opened: &OpenedBackup, out: &Path) -> Result<RecoveredKeyFiles> {
     let info = opened.info();
     // The name is unsigned and becomes a directory name, so validate it.
     check_cluster_name(&info.cluster_name).map_err(|error| {
         Error::new(Code::Damaged, format!("the backup has an invalid cluster name: {error}"))
     })?;
-    let point = PointName { cluster: info.cluster_name.clone(), sequence: info.sequence };
-    let directory = out.join(point.to_string());
+    let backup = BackupId { cluster: info.cluster_name.clone(), sequence: info.sequence };
+    let directory = out.join(backup.to_string());
     let keyring = opened.keyring();
     let current = keyring.kek_generation();
     let mut files = Vec::new();
@@ -120,8 +124,8 @@ fn keys_of(opened: &OpenedPoint, out: &Path) -> Result<RecoveredKeyFiles> {
     let signing_key = directory.join(SIGNING_KEY);
     let signing = keyring.signing_key().map_err(|it| Error::new(it.code(), it.to_string()))?;
     files.push((signing_key.clone(), signing.to_text()));
-    let view = RecoveredPointView {
-        point: point.to_string(),
+    let view = RecoveredBackupView {
+        point: backup.to_string(),
         cluster_id: info.cluster.to_string(),
         kek: directory.join(KEK),
         directory,
@@ -133,7 +137,7 @@ fn keys_of(opened: &OpenedPoint, out: &Path) -> Result<RecoveredKeyFiles> {
 }
 
 fn write(recovered: &[RecoveredKeyFiles], out: &Path) -> Result<()> {
-    point::files::git_ignore::create_directory(out)?;
+    backup::files::git_ignore::create_directory(out)?;
     private::make_directory(out)?;
     let mut made = Vec::new();
     // Skip keys that an earlier run has already written.
@@ -143,7 +147,7 @@ fn write(recovered: &[RecoveredKeyFiles], out: &Path) -> Result<()> {
         })
     };
     for keys in recovered.iter().filter(|keys| !exists(keys)) {
-        point::files::git_ignore::ignore(&keys.view.directory)?;
+        backup::files::git_ignore::ignore(&keys.view.directory)?;
         private::make_directory(&keys.view.directory)?;
         made.push(private::create_all(&keys.files)?);
     }

@@ -9,7 +9,7 @@ use proto_types::env::Random;
 use zeroize::Zeroizing;
 
 use super::self_test_shares;
-use crate::connection::operator_files::RECOVERY_PUB;
+use crate::connection::user_files::RECOVERY_PUB;
 use crate::files::private::{self, CreatedFilesGuard};
 use crate::files::recipients::Holder;
 use crate::{Error, Result, Session};

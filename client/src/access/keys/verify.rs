@@ -8,7 +8,7 @@ use proto::input_file::{self, InputLimit};
 use proto_types::{BundleKind, Code, LEAD_BYTES, SignedHeader};
 use serde::Serialize;
 
-use crate::backup::{PointKey, open_export_file};
+use crate::backup::{BackupKey, open_export_file};
 use crate::keyring::recovery::LoadedRecoveryKey;
 use crate::{Error, Result, Session};
 
@@ -47,7 +47,7 @@ pub async fn verify_key(
     let view = if is_bundle(file)? {
         open_bundle(file, wraps, &recovery)?
     } else if let Some(wraps) = wraps {
-        let (file, wraps) = (point::text::escape::path(file), point::text::escape::path(wraps));
+        let (file, wraps) = (backup::text::escape::path(file), backup::text::escape::path(wraps));
         let flags = format!("need --wraps: omit --wraps {wraps}");
         return Err(Error::usage(format!("{file} is not a key bundle (the file that holds a backup's keys), and only those {flags}")).with_flags_in(&flags));
     } else {
@@ -64,7 +64,7 @@ async fn open_export(
     let fingerprint = recovery.secret().public().fingerprint().to_string();
     let set = recovery.set().map(bundle::ShareSet::id);
     let found = open_export_file(session, file, false).await?;
-    let opened = found.open_without_pinning(&PointKey::from(recovery), session).await?;
+    let opened = found.open_without_pinning(&BackupKey::from(recovery), session).await?;
     let info = opened.info();
     let view = KeyVerifyView {
         opened: true,
@@ -91,7 +91,7 @@ fn open_bundle(
         Error::usage(format!(
             "cannot decrypt bundle {} without its wrapped keys (a separate file that holds its \
              encrypted key)",
-            point::text::escape::path(file)
+            backup::text::escape::path(file)
         ))
         .with_remedy(
             "pass the wrapped keys with --wraps, or use an exported backup, which contains \
@@ -102,7 +102,7 @@ fn open_bundle(
     let opening = |path: &Path| {
         let path = path.to_owned();
         move |error: bundle::OpenError| {
-            Error::new(error.code(), format!("{}: {error}", point::text::escape::path(&path)))
+            Error::new(error.code(), format!("{}: {error}", backup::text::escape::path(&path)))
         }
     };
     let signed = SignedHeader::of_file(&key_file).map_err(|error| opening(file)(error.into()))?;
@@ -110,7 +110,7 @@ fn open_bundle(
     let expect = BundleExpectation::of(header.fleet, header.cluster).signed_by(header.signer);
     let names =
         bundle::read_wrapped_keys_info(&wraps_file, &expect).map_err(opening(wraps_path))?;
-    recovery.check(names.recovery_key, &point::text::escape::path(wraps_path))?;
+    recovery.check(names.recovery_key, &backup::text::escape::path(wraps_path))?;
     let wraps = bundle::open_wraps_with_recovery(&wraps_file, recovery.secret(), &expect)
         .map_err(opening(wraps_path))?;
     let expect = expect.of_kind(BundleKind::Key).with_id(names.key_bundle);
@@ -144,7 +144,7 @@ fn read(path: &Path) -> Result<Vec<u8>> {
     let mut bytes =
         KEY_BUNDLE_LIMIT.read(path).map_err(|error| match input_file::is_too_large(&error) {
             true => {
-                Error::new(Code::TooLarge, format!("{}: {error}", point::text::escape::path(path)))
+                Error::new(Code::TooLarge, format!("{}: {error}", backup::text::escape::path(path)))
             }
             false => Error::io("read", path, &error),
         })?;

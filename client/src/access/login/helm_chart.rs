@@ -69,7 +69,7 @@ pub(crate) fn encode_blocker(reason: &ApiError) -> String {
 /// Returns `WRONG_FLEET` for an occupied bucket, and `UNAVAILABLE` for a reason that may pass.
 pub(crate) fn decode_blocker(value: &str) -> Error {
     let (code, message) = value.split_once(": ").unwrap_or(("", value));
-    let message = point::text::escape::plain(message);
+    let message = backup::text::escape::plain(message);
     match code == Code::WrongFleet.to_string() {
         true => Error::new(Code::WrongFleet, message).with_flags(),
         false => Error::from_api(ApiError::new(Code::Unavailable, message)),

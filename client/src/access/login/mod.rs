@@ -11,7 +11,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use point::text::escape;
+use backup::text::escape;
 use proto::authority::certificates_of;
 use proto::env::Env;
 use proto::identity::{Identity, Principal};
@@ -25,8 +25,8 @@ use self::sso::{SsoOptions, SsoSessionView};
 use crate::access::enrollment;
 use crate::access::tokens::enroll::{EnrollToken, TokenKind};
 use crate::connection::config;
-use crate::connection::operator_files::PENDING_TOKEN;
 use crate::connection::port_forward::{self, PortForwardConfig, is_pod_address};
+use crate::connection::user_files::PENDING_TOKEN;
 use crate::files::keys;
 use crate::files::staging::StagingDir;
 use crate::{Client, Config, Error, Result, Session};
@@ -86,7 +86,7 @@ pub struct LoginView {
 /// token was already used or a Kubernetes permission is missing.
 #[proto::boxed]
 pub async fn login(session: &Session, options: &LoginOptions) -> Result<LoginView> {
-    let directory = session.operator_dir()?;
+    let directory = session.user_dir()?;
     StagingDir::recover(&directory, config::FILE)?;
     let exists = directory.join(config::FILE).exists();
     let existing = exists.then(|| ExistingLogin::load(&directory)).transpose()?;
@@ -346,7 +346,7 @@ impl Login<'_> {
     }
 
     async fn enroll(&self, token: &EnrollToken, env: &Env) -> Result<LoginView> {
-        let enrolled = enrollment::operator(token, &self.directory, env).await;
+        let enrolled = enrollment::user(token, &self.directory, env).await;
         let enrolled = enrolled.map_err(|error| match error.code() {
             Code::Unavailable if token.coordinators.iter().all(|it| is_pod_address(it)) => error
                 .with_remedy(
@@ -376,7 +376,7 @@ impl Login<'_> {
 
     /// Checks that the fleet accepts the existing credentials.
     async fn verify(&self, existing: &ExistingLogin) -> Result<LoginView> {
-        let Principal::Operator { name, role } = &existing.identity.party else {
+        let Principal::User { name, role } = &existing.identity.party else {
             let path = escape::path(&existing.config.tls.certificate);
             return Err(Error::new(
                 Code::InvalidConfig,

@@ -49,7 +49,7 @@ pub async fn enroll_clusters(
     let known: BTreeSet<&str> = clusters.iter().map(|c| c.name.as_str()).collect();
     let open = issuer.client().enrollments(false).await?.tokens;
     if let Some(out) = out {
-        point::files::git_ignore::create_directory(out)?;
+        backup::files::git_ignore::create_directory(out)?;
         private::make_directory(out)?;
     }
     let mut views = Vec::new();
@@ -90,7 +90,7 @@ pub async fn enroll_clusters(
         view.expires = Some(made.expires);
         match &view.file {
             Some(path) => {
-                point::files::git_ignore::ignore(path)?;
+                backup::files::git_ignore::ignore(path)?;
                 private::create(path, made.token.as_bytes())?;
             }
             None => view.token = Some(made.token),

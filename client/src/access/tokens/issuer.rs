@@ -14,7 +14,7 @@ use crate::access::tokens::clusters::outdated_coordinator_error;
 use crate::access::tokens::codec::select_coordinators;
 use crate::access::tokens::enroll::{EnrollToken, TokenKind};
 use crate::access::tokens::profile::SsoProfile;
-use crate::connection::operator_files::RECOVERY_PUB;
+use crate::connection::user_files::RECOVERY_PUB;
 use crate::files::keys;
 use crate::selector::Selector;
 use crate::{Client, Config, Error, Result, Session, datetime};
@@ -87,7 +87,7 @@ impl EnrollTokenIssuer {
     /// in the operator directory.
     #[proto::boxed]
     pub async fn connect(session: &Session, recovery_key: Option<&Path>) -> Result<Self> {
-        let directory = session.operator_dir()?;
+        let directory = session.user_dir()?;
         let config = Config::load(&directory)?;
         let own = directory.join(RECOVERY_PUB);
         let pinned = recovery_key.or_else(|| own.exists().then_some(own.as_path()));
@@ -122,7 +122,7 @@ impl EnrollTokenIssuer {
                         format!(
                             "the coordinators report recovery key {reported}, but {} contains \
                              {trusted}",
-                            point::text::escape::path(path)
+                            backup::text::escape::path(path)
                         ),
                     )
                     .with_remedy(
@@ -148,7 +148,7 @@ impl EnrollTokenIssuer {
     pub async fn issue(&self, wanted: &EnrollTokenSpec) -> Result<TokenView> {
         // The coordinators would reset the user instead of storing the token.
         if proto_types::is_sso_user_name(&wanted.operator) {
-            let name = point::text::escape::plain(&wanted.operator);
+            let name = backup::text::escape::plain(&wanted.operator);
             let message = format!("cannot create a token for {name}: the name is reserved for SSO");
             return Err(Error::usage(message).with_remedy(format!(
                 "choose another name; to unblock an SSO user, run `strongroom user add {name} --again`"

@@ -5,11 +5,11 @@ use std::collections::{BTreeSet, HashMap};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use backup::diff::RenderedChange;
+use backup::history::{HistoryItemFilter, UnreadBackups};
+use backup::progress::NoProgress;
+use backup::store::BackupInfo;
 use bundle::{BundleOrigin, ItemKey, ItemKind};
-use point::diff::RenderedChange;
-use point::history::{HistoryItemFilter, UnreadBackups};
-use point::point_store::PointInfo;
-use point::progress::NoProgress;
 use proto_types::{LogTime, Sequence, count};
 use sources::history::{BackupComparison, ComparedBackup, DiffDetail, NameSearch, Timeline};
 
@@ -17,7 +17,7 @@ use super::lifetime::{LastGoodBackups, namespace_deletions};
 use crate::backup::items::targets::defined_namespace;
 use crate::backup::last_good::LossSpans;
 use crate::backup::store::reader::ClusterBackups;
-use crate::backup::{DiffOptions, ItemFilter, NameFilter, PointKey, Repository};
+use crate::backup::{BackupKey, DiffOptions, ItemFilter, NameFilter, Repository};
 use crate::selector::Selector;
 use crate::{Client, Result};
 
@@ -44,7 +44,7 @@ pub struct ChangesRequest {
 /// The query that is run for each cluster.
 struct ChangesQuery<'a> {
     repository: &'a Repository,
-    keys: &'a [PointKey],
+    keys: &'a [BackupKey],
     search: NameSearch,
     since: LogTime,
     until: Option<LogTime>,
@@ -85,7 +85,7 @@ impl Client {
     pub async fn changes(
         &self,
         options: &ChangesRequest,
-        keys: &[PointKey],
+        keys: &[BackupKey],
     ) -> Result<ChangesView> {
         self.changes_progressively(options, keys, |_| ControlFlow::Continue(())).await
     }
@@ -95,7 +95,7 @@ impl Client {
     pub async fn changes_progressively(
         &self,
         options: &ChangesRequest,
-        keys: &[PointKey],
+        keys: &[BackupKey],
         on_cluster: impl FnMut(&dyn Fn() -> ChangesView) -> ControlFlow<()>,
     ) -> Result<ChangesView> {
         self.repository()
@@ -109,7 +109,7 @@ impl Client {
         &self,
         options: &ChangesRequest,
         names: &NameFilter,
-        keys: &[PointKey],
+        keys: &[BackupKey],
         on_cluster: impl FnMut(&dyn Fn() -> ChangesView) -> ControlFlow<()>,
     ) -> Result<ChangesView> {
         self.repository().filtered_changes(options, names, true, keys, on_cluster).await
@@ -129,7 +129,7 @@ fn last_good_backups(
     let found = deletions.iter().filter_map(|deletion| {
         let key = &deletion.namespace.key;
         let place = last_good.of(runs.get(key)?, deletion.first)?;
-        Some(((key.clone(), deletion.first), timeline.points[place].info.sequence))
+        Some(((key.clone(), deletion.first), timeline.backups[place].info.sequence))
     });
     found.collect()
 }
@@ -148,7 +148,7 @@ impl Repository {
     pub async fn changes(
         &self,
         options: &ChangesRequest,
-        keys: &[PointKey],
+        keys: &[BackupKey],
     ) -> Result<ChangesView> {
         let names = NameFilter::default();
         self.filtered_changes(options, &names, false, keys, |_| ControlFlow::Continue(())).await
@@ -161,7 +161,7 @@ impl Repository {
         options: &ChangesRequest,
         names: &NameFilter,
         is_feed: bool,
-        keys: &[PointKey],
+        keys: &[BackupKey],
         on_cluster: impl FnMut(&dyn Fn() -> ChangesView) -> ControlFlow<()>,
     ) -> Result<ChangesView> {
         let (session, items) = (self.session(), &options.items);
@@ -218,10 +218,10 @@ impl Repository {
 impl ChangesQuery<'_> {
     async fn read(&self, cluster: &str, backups: &ClusterBackups) -> Result<ClusterChanges> {
         let is_later =
-            |info: &&PointInfo| self.until.is_some_and(|until| info.committed_ms > until);
+            |info: &&BackupInfo| self.until.is_some_and(|until| info.committed_ms > until);
         // Include the first backup after the range, which closes a gap if there is one.
-        let points =
-            &backups.points[backups.points.iter().take_while(is_later).count().saturating_sub(1)..];
+        let infos = &backups.backups
+            [backups.backups.iter().take_while(is_later).count().saturating_sub(1)..];
         let reader = backups.reader(self.keys, self.cluster_count);
         let mut wanted = self.wanted.clone();
         if !self.search.is_empty() {
@@ -234,7 +234,7 @@ impl ChangesQuery<'_> {
             Arc::new(move |item| matches(item) || is_search && defined_namespace(item).is_some());
         let what = (&tracked, Some(self.since));
         let (mut timeline, mut unread) =
-            sources::history::timeline(&reader, points, what, &NoProgress).await?;
+            sources::history::timeline(&reader, infos, what, &NoProgress).await?;
         let has_any = !timeline.steps.is_empty()
             || backups.opened.manifest().items.iter().any(|item| (self.wanted)(item));
         let changed = timeline
@@ -249,7 +249,7 @@ impl ChangesQuery<'_> {
         let last_good = last_good_backups(&timeline, losses);
         timeline.keep_within(self.since, self.until);
         let comparisons = timeline.steps.iter().map(|step| {
-            let infos = [step.newer + 1, step.newer].map(|place| &timeline.points[place].info);
+            let infos = [step.newer + 1, step.newer].map(|place| &timeline.backups[place].info);
             let side = |at: usize| ComparedBackup {
                 reader: &reader,
                 info: infos[at],
@@ -273,7 +273,7 @@ impl ChangesQuery<'_> {
         let is_origin_proven =
             backups.opened.origin() == BundleOrigin::Proven && !reader.has_seen_replaced_signer();
         let removed = self.repository.take_removed(cluster, &mut unread).await?;
-        let newest = backups.points[0].committed_ms;
+        let newest = backups.backups[0].committed_ms;
         Ok(ClusterChanges {
             timeline,
             wanted,

@@ -3,14 +3,14 @@
 
 use std::collections::{HashMap, HashSet};
 
-use bundle::{ItemKind, ProofState};
+use backup::diff::field_managers::ChangeAttribution;
+use backup::diff::{ContentComparison, ItemGrouping, RenderedChange};
+use backup::history::{self, ChangeBurst, ChangeEvent, ItemChangeKind};
+use backup::inspect::item_kind_name;
+use backup::items::secret_objects::helm_revision;
+use backup::text::stored_text;
+use bundle::{Completeness, ItemKind};
 use jiff::tz::TimeZone;
-use point::diff::field_managers::ChangeAttribution;
-use point::diff::{ContentComparison, ItemGrouping, RenderedChange};
-use point::history::{self, ChangeBurst, ChangeEvent, ItemChangeKind};
-use point::inspect::item_kind_name;
-use point::items::secret_objects::helm_revision;
-use point::text::stored_text;
 use proto_types::{LogTime, Sequence};
 use serde::Serialize;
 use sources::history::Timeline;
@@ -71,7 +71,7 @@ impl NamespaceDeletionView {
         zone: &TimeZone,
     ) -> Self {
         let (item, (after, at)) = (deletion.namespace, timeline.time_of(deletion.first));
-        let info = |place: usize| &timeline.points[place].info;
+        let info = |place: usize| &timeline.backups[place].info;
         Self {
             cluster: cluster.to_owned(),
             name: deletion.name.clone(),
@@ -152,8 +152,8 @@ pub struct ItemRestoreView {
 impl ItemRestoreView {
     fn of(event: &ChangeEvent<'_>, answers: &[ClusterAnswer<'_, ClusterChanges>]) -> Option<Self> {
         let (cluster, answer) = answers.iter().find(|(name, _)| *name == event.cluster)?;
-        let mut points = answer.as_ref().ok()?.as_ref()?.timeline.points.iter();
-        let info = &points.find(|it| it.info.sequence == event.points[0])?.info;
+        let mut backups = answer.as_ref().ok()?.as_ref()?.timeline.backups.iter();
+        let info = &backups.find(|it| it.info.sequence == event.backups[0])?.info;
         let item = &event.pair.item;
         Some(Self {
             cluster: (*cluster).to_owned(),
@@ -218,7 +218,7 @@ impl ChangesView {
             }
             for mut event in events(cluster, answer).filter(|it| (answer.wanted)(&it.pair.item)) {
                 let pair = std::ptr::from_ref(event.pair);
-                event.points[0] = undone_by.get(&pair).copied().unwrap_or(event.points[0]);
+                event.backups[0] = undone_by.get(&pair).copied().unwrap_or(event.backups[0]);
                 all.extend((!merged.contains(&pair)).then_some(event));
             }
         }
@@ -257,7 +257,8 @@ fn events<'e>(
 ) -> impl Iterator<Item = ChangeEvent<'e>> {
     let timeline = &answer.timeline;
     timeline.steps.iter().zip(&answer.rendered).flat_map(move |(step, rendered)| {
-        let points = [step.newer + 1, step.newer].map(|place| timeline.points[place].info.sequence);
+        let backups =
+            [step.newer + 1, step.newer].map(|place| timeline.backups[place].info.sequence);
         let (after, at) = timeline.time_of(step.newer);
         step.pairs.iter().zip(rendered).filter_map(move |(pair, rendered)| {
             let is_as_before =
@@ -271,7 +272,7 @@ fn events<'e>(
                 ) => ItemChangeKind::Changed,
                 (change, _) => change,
             };
-            Some(ChangeEvent { cluster, points, at, after, change, pair, rendered })
+            Some(ChangeEvent { cluster, backups, at, after, change, pair, rendered })
         })
     })
 }
@@ -296,9 +297,9 @@ impl GroupView {
                 cluster: cluster.to_owned(),
                 old_point: format!(
                     "{cluster}@{}",
-                    events.iter().map(|it| it.points[0]).fold(oldest.points[0], Sequence::min)
+                    events.iter().map(|it| it.backups[0]).fold(oldest.backups[0], Sequence::min)
                 ),
-                new_point: format!("{cluster}@{}", newest.points[1]),
+                new_point: format!("{cluster}@{}", newest.backups[1]),
                 first_at: datetime::rfc3339(oldest.at),
                 last_at: datetime::rfc3339(newest.at),
                 after: oldest.after.map(datetime::rfc3339),
@@ -313,7 +314,7 @@ impl GroupView {
             path: path_of(&event.pair.item),
             kind: item_kind_name(event.pair.item.kind),
             change: event.change,
-            point: format!("{}@{}", event.cluster, event.points[1]),
+            point: format!("{}@{}", event.cluster, event.backups[1]),
             at: datetime::rfc3339(event.at),
             after: event.after.map(datetime::rfc3339),
             said: format_time_range(event.after, event.at, zone),
@@ -411,20 +412,20 @@ fn notes(
     (since, until): (LogTime, Option<LogTime>),
     zone: &TimeZone,
 ) -> Vec<String> {
-    let points = &timeline.points;
+    let backups = &timeline.backups;
     let name = |place: usize| {
-        let info = &points[place].info;
+        let info = &backups[place].info;
         format!("{cluster}@{} ({})", info.sequence, datetime::local(info.committed_ms, zone))
     };
     let mut notes: Vec<String> = removed
         .iter()
         .map(|gone| format!("{cluster}@{gone} was pruned during the search"))
         .collect();
-    let Some(oldest) = points.len().checked_sub(1) else { return notes };
+    let Some(oldest) = backups.len().checked_sub(1) else { return notes };
     let gaps =
         (0..oldest).filter(|at| timeline.follows_gap(*at) && timeline.is_within(*at, since, until));
     notes.extend(Some(gaps.count()).filter(|gaps| *gaps > 0).map(gaps_note));
-    if points[oldest].info.committed_ms >= since {
+    if backups[oldest].info.committed_ms >= since {
         notes.push(match timeline.follows_gap(oldest) {
             true => format!(
                 "backups before {} are missing, so earlier changes are unknown",
@@ -436,16 +437,17 @@ fn notes(
             ),
         });
     }
-    let is_asked = |at: &usize| until.is_none_or(|until| points[*at].info.committed_ms <= until);
+    let is_asked = |at: &usize| until.is_none_or(|until| backups[*at].info.committed_ms <= until);
     let newest = (0..=oldest).find(is_asked).unwrap_or(oldest);
-    notes.extend(points[newest].proofs.iter().filter_map(|proof| {
-        let (ProofState::Failed(reason) | ProofState::Unproved(reason)) = &proof.state else {
+    notes.extend(backups[newest].source_statuses.iter().filter_map(|status| {
+        let (Completeness::Failed(reason) | Completeness::Incomplete(reason)) = &status.state
+        else {
             return None;
         };
         let reason = stored_text::reason(reason);
         Some(format!(
             "changes in source {} may be missing because it is not complete in {}: {reason}",
-            proof.source,
+            status.source,
             name(newest)
         ))
     }));

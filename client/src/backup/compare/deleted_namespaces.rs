@@ -4,14 +4,14 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use backup::history::{HistoryItemFilter, ItemChangeKind};
+use backup::store::BackupInfo;
 use bundle::Item;
-use point::history::{HistoryItemFilter, ItemChangeKind};
-use point::point_store::PointInfo;
 use proto_types::LogTime;
 use sources::history::Timeline;
 
 use super::lifetime::{LastGoodBackups, is_live, lifetimes, run_at};
-use crate::backup::PointKey;
+use crate::backup::BackupKey;
 use crate::backup::items::targets::defined_namespace;
 use crate::backup::last_good::LossSpans;
 use crate::{Client, Result};
@@ -47,8 +47,8 @@ fn deletions(
 ) -> Vec<DeletedNamespace> {
     let (all, mut found) = (timeline.version_runs(), Vec::new());
     let last_good = LastGoodBackups::new(timeline, &all, losses);
-    let info = |place: usize| &timeline.points[place].info;
-    let places = (0..timeline.points.len()).rev();
+    let info = |place: usize| &timeline.backups[place].info;
+    let places = (0..timeline.backups.len()).rev();
     for place in places.filter(|place| held.contains(&info(*place).sequence.get())) {
         let deletions = all.values().filter_map(|runs| {
             let name = defined_namespace(runs[0].item)?;
@@ -63,7 +63,7 @@ fn deletions(
                 deleted: info(deleted).committed_ms,
                 is_time_exact: !timeline.follows_gap(deleted),
                 is_recreated: is_live(&runs[0]),
-                has_other_sources: timeline.points[place].proofs.len() > 1,
+                has_other_sources: timeline.backups[place].source_statuses.len() > 1,
             })
         });
         found.extend(deletions);
@@ -79,7 +79,7 @@ impl Client {
         &self,
         cluster: &str,
         held: &BTreeSet<u64>,
-        keys: &[PointKey],
+        keys: &[BackupKey],
     ) -> Result<Vec<DeletedNamespace>> {
         let repository = self.repository();
         let heads = Mutex::new(repository.heads()?);
@@ -87,11 +87,11 @@ impl Client {
         repository.save_heads(&mut heads.lock().unwrap_or_else(PoisonError::into_inner))?;
 
         // The listing is newest first.
-        let (all, mut indexes) = (&backups.points, BTreeSet::from([0_usize]));
+        let (all, mut indexes) = (&backups.backups, BTreeSet::from([0_usize]));
         for index in (0..all.len()).filter(|index| held.contains(&all[*index].sequence.get())) {
             indexes.extend(index.saturating_sub(LATER_BACKUPS)..=index + EARLIER_BACKUPS);
         }
-        let selected: Vec<PointInfo> =
+        let selected: Vec<BackupInfo> =
             indexes.into_iter().filter_map(|index| all.get(index).cloned()).collect();
         let wanted: HistoryItemFilter =
             Arc::new(|item: &Item| sources::kind_of_object(item).is_some());

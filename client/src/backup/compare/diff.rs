@@ -1,16 +1,16 @@
 //! Compares two backups of the same or different clusters, line by line.
 
-use point::OpenedPoint;
-use point::diff::RenderedChange;
-use point::restore::incomplete_sources;
+use backup::OpenedBackup;
+use backup::diff::RenderedChange;
+use backup::restore::incomplete_sources;
 use proto::v1::ReadPurpose;
 use serde::Serialize;
-use sources::history::PointDiff;
+use sources::history::BackupDiff;
 
 use crate::backup::items::filter::ObjectSelection;
 use crate::backup::store::reader::backup_id;
 use crate::backup::{
-    BackupRef, DiffOptions, ItemFilter, PointKey, Repository, TrustView, status_word,
+    BackupKey, BackupRef, DiffOptions, ItemFilter, Repository, TrustView, status_word,
 };
 use crate::selector::Selector;
 use crate::{Client, Result, Session};
@@ -38,13 +38,17 @@ pub struct DiffView {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
     #[serde(flatten)]
-    pub diff: PointDiff,
+    pub diff: BackupDiff,
 }
 
 impl Client {
     /// Compares two backups. `keys` must include one for each of their clusters.
     #[proto::boxed]
-    pub async fn diff_backups(&self, options: &DiffRequest, keys: &[PointKey]) -> Result<DiffView> {
+    pub async fn diff_backups(
+        &self,
+        options: &DiffRequest,
+        keys: &[BackupKey],
+    ) -> Result<DiffView> {
         self.repository().diff_backups(options, keys).await
     }
 }
@@ -52,7 +56,11 @@ impl Client {
 impl Repository {
     /// Compares two backups. `keys` must include one for each of their clusters.
     #[proto::boxed]
-    pub async fn diff_backups(&self, options: &DiffRequest, keys: &[PointKey]) -> Result<DiffView> {
+    pub async fn diff_backups(
+        &self,
+        options: &DiffRequest,
+        keys: &[BackupKey],
+    ) -> Result<DiffView> {
         let (session, labels) = (self.session(), ObjectSelection::new(&options.labels));
         let open = async |name: &BackupRef| {
             let opened = match self.locate(&name.cluster, name.selector(), ReadPurpose::Read).await
@@ -77,26 +85,26 @@ impl Repository {
 async fn compare(
     options: &DiffRequest,
     labels: ObjectSelection,
-    points: [&OpenedPoint; 2],
+    backups: [&OpenedBackup; 2],
     session: &Session,
 ) -> Result<DiffView> {
-    let wanted = options.items.choose(labels, &points, session).await?;
-    let [old, new] = points.map(|point| backup_id(point.info()));
-    let mut diff = sources::history::diff(points, &wanted, options.lines.full).await?;
+    let wanted = options.items.choose(labels, &backups, session).await?;
+    let [old, new] = backups.map(|backup| backup_id(backup.info()));
+    let mut diff = sources::history::diff(backups, &wanted, options.lines.full).await?;
     if options.lines.brief {
         diff.changed.iter_mut().for_each(|change| change.told = RenderedChange::default());
     }
     let mut notes = Vec::new();
-    for (name, point) in [&old, &new].into_iter().zip(points) {
-        notes.extend(incomplete_sources(point).into_iter().map(|proof| {
+    for (name, backup) in [&old, &new].into_iter().zip(backups) {
+        notes.extend(incomplete_sources(backup).into_iter().map(|status| {
             format!(
                 "source {} has the status {} in {name}: {}",
-                proof.source,
-                status_word(&proof.state),
-                proof.reason
+                status.source,
+                status_word(&status.state),
+                status.reason
             )
         }));
     }
-    let [old_trust, trust] = points.map(TrustView::of);
+    let [old_trust, trust] = backups.map(TrustView::of);
     Ok(DiffView { old, new, trust, old_trust, notes, diff })
 }

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex};
 
-use bundle::{BundleOrigin, Item, ItemKey, ProofState};
-use point::history::{HistoryItemFilter, ItemChangeKind};
-use point::inspect::item_kind_name;
-use point::items::content_query::ContentQuery;
-use point::items::document::SecretDisplay;
-use point::point_store::PointSelector;
-use point::progress::NoProgress;
-use point::text::stored_text;
+use backup::history::{HistoryItemFilter, ItemChangeKind};
+use backup::inspect::item_kind_name;
+use backup::items::content_query::ContentQuery;
+use backup::items::document::SecretDisplay;
+use backup::progress::NoProgress;
+use backup::store::BackupSelector;
+use backup::text::stored_text;
+use bundle::{BundleOrigin, Completeness, Item, ItemKey};
 use proto_types::{ByteCount, Sequence, count, lock};
 use serde::Serialize;
 use source_kubernetes::KindCatalog;
@@ -27,7 +27,7 @@ use crate::backup::items::filter::path_of;
 use crate::backup::items::targets::{self, defined_namespace, object_name};
 use crate::backup::last_good::LossSpans;
 use crate::backup::store::reader::ClusterBackups;
-use crate::backup::{ErrorView, ItemFilter, ItemId, NameFilter, PointKey, Repository, UnreadView};
+use crate::backup::{BackupKey, ErrorView, ItemFilter, ItemId, NameFilter, Repository, UnreadView};
 use crate::name_list::first_names;
 use crate::selector::Selector;
 use crate::shell::restore_command;
@@ -172,7 +172,7 @@ impl Client {
     pub async fn find_progressively(
         &self,
         request: &FindRequest,
-        keys: &[PointKey],
+        keys: &[BackupKey],
         on_cluster: impl FnMut(&dyn Fn() -> FindView) -> ControlFlow<()>,
     ) -> Result<FindView> {
         self.repository().search(request, None, keys, on_cluster).await
@@ -182,7 +182,7 @@ impl Client {
 impl Repository {
     /// Searches item names in all kept backups. The result names clusters that could not be read.
     #[proto::boxed]
-    pub async fn find(&self, request: &FindRequest, keys: &[PointKey]) -> Result<FindView> {
+    pub async fn find(&self, request: &FindRequest, keys: &[BackupKey]) -> Result<FindView> {
         self.search(request, None, keys, |_| ControlFlow::Continue(())).await
     }
 
@@ -192,7 +192,7 @@ impl Repository {
         &self,
         request: &FindRequest,
         content: Option<&ContentQuery>,
-        keys: &[PointKey],
+        keys: &[BackupKey],
         on_cluster: impl FnMut(&dyn Fn() -> FindView) -> ControlFlow<()>,
     ) -> Result<FindView> {
         let search = request.names.search()?;
@@ -223,7 +223,7 @@ struct FindQuery<'a> {
     request: &'a FindRequest,
     search: NameSearch,
     content: Option<&'a ContentQuery>,
-    keys: &'a [PointKey],
+    keys: &'a [BackupKey],
     cluster_count: usize,
     /// The best matches of all clusters so far, up to the limit.
     best: Mutex<Vec<FoundItem>>,
@@ -253,8 +253,8 @@ fn content_gaps(timeline: &Timeline, items: &[&Item]) -> BTreeSet<String> {
             format!("source {source} has backups of only some objects ({limits}), so others were not searched")
         }));
     }
-    let older = timeline.points.iter().skip(1).flat_map(|it| &it.proofs);
-    notes.extend(older.filter(|it| it.state != ProofState::Proved).map(|it| {
+    let older = timeline.backups.iter().skip(1).flat_map(|it| &it.source_statuses);
+    notes.extend(older.filter(|it| it.state != Completeness::Complete).map(|it| {
         format!("source {} has incomplete older backups, so a version may be missing", it.source)
     }));
     notes
@@ -292,7 +292,7 @@ impl FindQuery<'_> {
         let tracked: HistoryItemFilter =
             Arc::new(move |item: &Item| matches(item) || defined_namespace(item).is_some());
         let (timeline, mut unread) =
-            sources::history::timeline(&reader, &backups.points, (&tracked, None), &NoProgress)
+            sources::history::timeline(&reader, &backups.backups, (&tracked, None), &NoProgress)
                 .await?;
         let runs = timeline.version_runs();
         let mut contents = ContentMatches::default();
@@ -345,7 +345,7 @@ impl FindQuery<'_> {
             backups.opened.origin() == BundleOrigin::Proven && !reader.has_seen_replaced_signer();
         Ok(ClusterSearchView {
             cluster: cluster.to_owned(),
-            points: timeline.points.len(),
+            points: timeline.backups.len(),
             matches,
             origin: Some(if is_verified { "proven" } else { "unproven" }),
             notes: pruned
@@ -374,16 +374,17 @@ impl FindQuery<'_> {
 
     /// Returns a note for each source that is not complete in the newest backup.
     fn source_notes(&self, cluster: &str, timeline: &Timeline) -> Vec<String> {
-        let Some(newest) = timeline.points.first() else { return Vec::new() };
+        let Some(newest) = timeline.backups.first() else { return Vec::new() };
         let only = self.request.items.source.as_ref();
-        let proofs = newest.proofs.iter().filter(|it| only.is_none_or(|name| *name == it.source));
-        let notes = proofs.filter_map(|proof| {
-            let (ProofState::Failed(reason) | ProofState::Unproved(reason)) = &proof.state else {
+        let source_statuses =
+            newest.source_statuses.iter().filter(|it| only.is_none_or(|name| *name == it.source));
+        let notes = source_statuses.filter_map(|status| {
+            let (Completeness::Failed(reason) | Completeness::Incomplete(reason)) = &status.state else {
                 return None;
             };
             Some(format!(
                 "results for source {} may be out of date because it is not complete in {cluster}@{}: {}",
-                proof.source,
+                status.source,
                 newest.info.sequence,
                 stored_text::reason(reason)
             ))
@@ -402,15 +403,15 @@ impl FindQuery<'_> {
     ) -> Vec<(FoundItem, usize)> {
         let (candidates, session) = (timeline.restore_candidates(), self.repository.session());
         let last_good = LastGoodBackups::new(timeline, all_runs, losses);
-        let point = |place: usize| format!("{cluster}@{}", timeline.points[place].info.sequence);
-        let time = |place: usize| timeline.points[place].info.committed_ms;
+        let backup = |place: usize| format!("{cluster}@{}", timeline.backups[place].info.sequence);
+        let time = |place: usize| timeline.backups[place].info.committed_ms;
         let local = |place: usize, is_late: bool| {
             let prefix = if is_late || timeline.follows_gap(place) { "by " } else { "" };
             format!("{prefix}{}", datetime::local(time(place), session.time_zone()))
         };
         let period = |runs: &[ItemVersionRun<'t>], it: &Lifetime| PeriodView {
-            first_point: point(it.first),
-            last_point: point(it.deleted.and_then(|at| last_good.of(runs, at)).unwrap_or(it.last)),
+            first_point: backup(it.first),
+            last_point: backup(it.deleted.and_then(|at| last_good.of(runs, at)).unwrap_or(it.last)),
             first_seen: datetime::rfc3339(time(it.first)),
             last_seen: datetime::rfc3339(time(it.last)),
             deleted: it.deleted.map(|place| datetime::rfc3339(time(place))),
@@ -445,8 +446,8 @@ impl FindQuery<'_> {
             let place = restorable.unwrap_or(run.last);
             let contents = defined_namespace(run.item).filter(|_| live.is_some());
             let restore_args = restorable.map(|_| {
-                let info = &timeline.points[place].info;
-                let mut args = vec!["--backup".to_owned(), point(place)];
+                let info = &timeline.backups[place].info;
+                let mut args = vec!["--backup".to_owned(), backup(place)];
                 if let Some(bucket) = session.bucket() {
                     args.extend(crate::shell::bucket_args(bucket.url(), bucket.time()));
                 }
@@ -467,8 +468,8 @@ impl FindQuery<'_> {
             let matches = matched.iter().map(|(field, it)| ContentMatchView {
                 field: field.field.clone(),
                 value: field.value.clone(),
-                first_point: point(it.first),
-                last_point: point(it.last),
+                first_point: backup(it.first),
+                last_point: backup(it.last),
                 first_seen: datetime::rfc3339(time(it.first)),
                 last_seen: datetime::rfc3339(time(it.last)),
                 ended: it.deleted.map(|place| datetime::rfc3339(time(place))),
@@ -486,7 +487,7 @@ impl FindQuery<'_> {
                 kind: item_kind_name(run.item.kind),
                 state,
                 periods: periods.iter().rev().map(|it| period(runs, it)).collect(),
-                last_point: point(place),
+                last_point: backup(place),
                 command: None,
                 restore_args,
                 caveat: caveat.or_else(|| warning.map(str::to_owned)),
@@ -515,10 +516,10 @@ impl FindQuery<'_> {
         for (item, place) in found {
             let mut key = 0;
             if key_args.len() > 1 {
-                let own = &timeline.points[*place].info;
-                let mut infos = timeline.points.iter().map(|point| &point.info);
+                let own = &timeline.backups[*place].info;
+                let mut infos = timeline.backups.iter().map(|backup| &backup.info);
                 let newest = infos.find(|info| info.lineage == own.lineage).unwrap_or(own).sequence;
-                let selector = PointSelector::Sequence(newest);
+                let selector = BackupSelector::Sequence(newest);
                 key = match chosen.get(&newest) {
                     Some(key) => *key,
                     None => self.repository.choose_key(cluster, selector, self.keys).await?,

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use backup::OpenedBackup;
+use backup::diff::field_managers::ChangeAttribution;
+use backup::diff::{ContentComparison, RenderedChange};
+use backup::history::{self, BackupView, HistoryItemFilter, HistoryReader, ItemChangeKind};
+use backup::inspect::item_kind_name;
+use backup::text::escape::{self, plain};
 use bundle::{Item, ItemKey, ItemKind};
 use jiff::tz::TimeZone;
-use point::OpenedPoint;
-use point::diff::field_managers::ChangeAttribution;
-use point::diff::{ContentComparison, RenderedChange};
-use point::history::{self, BackupView, HistoryItemFilter, HistoryReader, ItemChangeKind};
-use point::inspect::item_kind_name;
-use point::text::escape::{self, plain};
 use proto_types::{Code, count};
 use serde::Serialize;
 use source_kubernetes::KindCatalog;
@@ -24,7 +24,7 @@ use sources::history::{
 use super::lifetime::{has_children, restorable_place};
 use crate::backup::items::filter::{LIST_ITEMS, ObjectSelection, path_of};
 use crate::backup::items::targets;
-use crate::backup::{DiffOptions, ItemFilter, ItemId, PointKey, Repository, open_export_file};
+use crate::backup::{BackupKey, DiffOptions, ItemFilter, ItemId, Repository, open_export_file};
 use crate::selector::Selector;
 use crate::shell::restore_command;
 use crate::{Client, Error, Result, Session, datetime};
@@ -121,7 +121,7 @@ pub struct UnreadView {
 pub async fn history(
     session: &Session,
     options: &HistoryRequest,
-    key: PointKey,
+    key: BackupKey,
 ) -> Result<HistoryView> {
     let mut labels = ObjectSelection::new(&options.labels);
     let text = options.object.clone();
@@ -135,7 +135,7 @@ pub async fn history(
     let HistorySearchResult { cluster, timeline, .. } = &searched;
     let mut found = timeline.version_runs();
     if found.is_empty() {
-        let read = count(timeline.points.len() as u64, "backup");
+        let read = count(timeline.backups.len() as u64, "backup");
         let unread = match searched.unread.len() {
             0 => String::new(),
             more => format!(" ({more} more could not be read)"),
@@ -165,7 +165,7 @@ impl Client {
         &self,
         cluster: &str,
         id: &ItemId,
-        keys: &[PointKey],
+        keys: &[BackupKey],
     ) -> Result<HistoryView> {
         let options = HistoryRequest { cluster: Some(cluster.to_owned()), ..Default::default() };
         let (key, folder) = (id.key().clone(), [&id.key().path[..], b"/"].concat());
@@ -232,11 +232,11 @@ impl HistorySearchResult {
                 .map(|version_run| states.of(version_run, &stretches[0]))
                 .collect(),
         });
-        let (items, points) = (items.collect(), timeline.points.len());
-        let gaps = (0..points - 1).filter(|place| timeline.follows_gap(*place)).count();
+        let (items, backups) = (items.collect(), timeline.backups.len());
+        let gaps = (0..backups - 1).filter(|place| timeline.follows_gap(*place)).count();
         HistoryView {
             cluster: self.cluster.clone(),
-            points,
+            points: backups,
             gaps,
             items,
             unread: self.unread.clone(),
@@ -250,7 +250,7 @@ async fn compute_diffs<'r>(
     reader: impl Fn(usize) -> &'r HistoryReader<'r>,
     lines: &DiffOptions,
 ) -> Result<VersionDiffs> {
-    let Some(oldest) = timeline.points.len().checked_sub(1).filter(|_| !lines.brief) else {
+    let Some(oldest) = timeline.backups.len().checked_sub(1).filter(|_| !lines.brief) else {
         return Ok(VersionDiffs::new());
     };
     let first = TimelineStep {
@@ -262,7 +262,7 @@ async fn compute_diffs<'r>(
     let comparisons = steps().map(|step| {
         let side = |place: usize, beside| ComparedBackup {
             reader: reader(place),
-            info: &timeline.points[place].info,
+            info: &timeline.backups[place].info,
             beside,
         };
         let older = side(oldest.min(step.newer + 1), &step.beside[0]);
@@ -285,7 +285,7 @@ async fn search_repository(
     repository: &Repository,
     options: &HistoryRequest,
     filter: &dyn Fn(&Arc<KindCatalog>) -> HistoryItemFilter,
-    keys: &[PointKey],
+    keys: &[BackupKey],
     labels: &mut ObjectSelection,
 ) -> Result<HistorySearchResult> {
     let (session, text) = (repository.session(), options.object.as_str());
@@ -300,7 +300,7 @@ async fn search_repository(
     let read = async {
         let search = async |kinds: &Arc<KindCatalog>| {
             let wanted = filter(kinds);
-            sources::history::timeline(&reader, &backups.points, (&wanted, None), &listener).await
+            sources::history::timeline(&reader, &backups.backups, (&wanted, None), &listener).await
         };
         let mut kinds = Arc::new(KindCatalog::default());
         Arc::make_mut(&mut kinds).add_backup(&backups.opened).await?;
@@ -308,14 +308,15 @@ async fn search_repository(
         // The name may belong to a kind that only older backups have.
         if !kinds.is_empty() && (timeline.version_runs().is_empty() || text.contains(',')) {
             let newest = kinds.clone();
-            Arc::make_mut(&mut kinds).add_history(&reader, &backups.points).await?;
+            Arc::make_mut(&mut kinds).add_history(&reader, &backups.backups).await?;
             if kinds != newest {
                 (timeline, unread) = search(&kinds).await?;
             }
         }
         let versions = timeline.version_runs().into_values().flatten();
         let versions = versions.filter(|version| version.change != ItemChangeKind::Deleted);
-        let versions = versions.map(|version| (&timeline.points[version.first].info, version.item));
+        let versions =
+            versions.map(|version| (&timeline.backups[version.first].info, version.item));
         labels.read(&reader, versions, session).await?;
         let rendered = compute_diffs(&timeline, |_| &reader, &options.lines).await?;
         Ok::<_, Error>((timeline, rendered, unread, kinds))
@@ -348,11 +349,11 @@ async fn only_cluster(repository: &Repository, object: &str) -> Result<String> {
 async fn search_files(
     options: &HistoryRequest,
     text: &str,
-    key: &PointKey,
+    key: &BackupKey,
     labels: &mut ObjectSelection,
     session: &Session,
 ) -> Result<HistorySearchResult> {
-    let mut all: Vec<(PathBuf, OpenedPoint)> = Vec::new();
+    let mut all: Vec<(PathBuf, OpenedBackup)> = Vec::new();
     let (mut unread, mut refused, mut alike) = (Vec::new(), None, None);
     for file in &options.from {
         let opened =
@@ -381,21 +382,21 @@ async fn search_files(
     }
     all.sort_by_key(|(_, opened)| std::cmp::Reverse(opened.info().sequence));
     all.dedup_by_key(|(_, opened)| opened.info().sequence);
-    let (files, points): (Vec<PathBuf>, Vec<OpenedPoint>) = all.into_iter().unzip();
+    let (files, backups): (Vec<PathBuf>, Vec<OpenedBackup>) = all.into_iter().unzip();
     let mut kinds = KindCatalog::default();
-    for point in &points {
-        kinds.add_backup(point).await?;
+    for backup in &backups {
+        kinds.add_backup(backup).await?;
     }
     let kinds = Arc::new(kinds);
     let wanted = options.items.name_filter(text, &kinds);
-    for point in &points {
-        labels.read_backup(point, &wanted, session).await?;
+    for backup in &backups {
+        labels.read_backup(backup, &wanted, session).await?;
     }
     let mut timeline = Timeline::new(wanted);
-    points
+    backups
         .iter()
-        .for_each(|point| timeline.add_older(BackupView::of(point, &history::everything())));
-    let readers: Vec<HistoryReader<'_>> = points.iter().map(HistoryReader::of).collect();
+        .for_each(|backup| timeline.add_older(BackupView::of(backup, &history::everything())));
+    let readers: Vec<HistoryReader<'_>> = backups.iter().map(HistoryReader::of).collect();
     let rendered = compute_diffs(&timeline, |place| &readers[place], &options.lines).await?;
     Ok(HistorySearchResult {
         cluster: first.cluster_name,
@@ -422,7 +423,7 @@ impl VersionViewBuilder<'_> {
     /// Builds the view of `version_run`. `newest` is the latest version of the same item.
     fn of(&self, version_run: &ItemVersionRun<'_>, newest: &ItemVersionRun<'_>) -> ItemVersionView {
         let HistorySearchResult { cluster, timeline, rendered, .. } = self.searched;
-        let point = |place: usize| format!("{cluster}@{}", timeline.points[place].info.sequence);
+        let backup = |place: usize| format!("{cluster}@{}", timeline.backups[place].info.sequence);
         let rendered = rendered.get(&(version_run.item.key.clone(), version_run.first));
         let change = match (version_run.change, rendered.map(|rendered| rendered.likeness)) {
             (ItemChangeKind::Sealed, Some(ContentComparison::Differs)) => ItemChangeKind::Changed,
@@ -441,12 +442,12 @@ impl VersionViewBuilder<'_> {
         let item = version_run.item;
         let namespace = targets::defined_namespace(item)
             .filter(|_| restore_args.is_some() && !targets::is_deleted(item));
-        let info = &timeline.points[version_run.last].info;
+        let info = &timeline.backups[version_run.last].info;
         ItemVersionView {
             change,
             contents_args: namespace.map(|name| targets::namespace_args(&name, item, info)),
-            first_point: point(version_run.first),
-            last_point: point(version_run.last),
+            first_point: backup(version_run.first),
+            last_point: backup(version_run.last),
             since: datetime::rfc3339(at),
             or_earlier,
             after: after.map(datetime::rfc3339),
@@ -480,7 +481,7 @@ impl VersionViewBuilder<'_> {
     /// backup has a different version.
     fn command(&self, item: &Item, place: usize, is_other: bool) -> Vec<String> {
         let HistorySearchResult { cluster, files, timeline, .. } = self.searched;
-        let info = &timeline.points[place].info;
+        let info = &timeline.backups[place].info;
         let mut args = Vec::new();
         let mut add = |option: &str, value: String| args.extend([option.to_owned(), value]);
         match files.get(place) {

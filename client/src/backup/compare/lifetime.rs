@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-use bundle::{Item, ItemKey, ProofState};
-use point::history::{ItemChangeKind, ItemPair};
-use point::items::content_query::FieldMatch;
-use point::text::stored_text;
+use backup::history::{ItemChangeKind, ItemPair};
+use backup::items::content_query::FieldMatch;
+use backup::text::stored_text;
+use bundle::{Completeness, Item, ItemKey};
 use source_vault::{RestorableVersion, version_to_restore};
 use sources::history::{ItemVersionRun, RestoreCandidate, RestoreCandidateIndex, Timeline};
 
@@ -27,7 +27,7 @@ pub(super) struct Lifetime {
 
 /// Returns whether a backup read a source. Otherwise, the absence of an item proves nothing.
 fn was_read(timeline: &Timeline, place: usize, source: &str) -> bool {
-    !matches!(timeline.points[place].proof(source), None | Some(ProofState::Failed(_)))
+    !matches!(timeline.backups[place].source_status(source), None | Some(Completeness::Failed(_)))
 }
 
 /// Returns whether the item exists in the backups of a run, and is not being deleted.
@@ -153,7 +153,7 @@ impl<'a, 't> LastGoodBackups<'a, 't> {
             let items: HashMap<_, _> = live.collect();
             let namespaces = is_live_at(namespace_runs, *place).then_some(0).into_iter().collect();
             let contents = PartContents { is_listed: !items.is_empty(), items, namespaces };
-            self.losses.state(&self.timeline.points[*place].info, Arc::new(contents))
+            self.losses.state(&self.timeline.backups[*place].info, Arc::new(contents))
         };
         match last_good_backup(&[places.iter().map(state).collect()], false) {
             TimelineChoice::Deleted { index, .. } => Some(places[index]),
@@ -222,8 +222,8 @@ pub(super) fn restorable_place(
     version_run: &ItemVersionRun<'_>,
 ) -> (Option<usize>, Option<String>) {
     let (place, caveat) = match candidates.of(version_run) {
-        RestoreCandidate::Proved(place) => (place, None),
-        RestoreCandidate::Unproved(place, reason) => {
+        RestoreCandidate::Complete(place) => (place, None),
+        RestoreCandidate::Incomplete(place, reason) => {
             let reason = stored_text::reason(reason);
             (place, Some(format!("the source is incomplete in this backup: {reason}")))
         }

@@ -11,7 +11,7 @@ use proto::v1;
 use proto_types::{Code, LogTime, count};
 
 use crate::backup::store::reader::ClusterBackups;
-use crate::backup::{PointKey, Repository};
+use crate::backup::{BackupKey, Repository};
 use crate::selector::{Selector, unknown_cluster};
 use crate::{Error, Result};
 
@@ -49,7 +49,7 @@ impl Repository {
     pub(super) async fn scan<'c, T, V>(
         &self,
         (clusters, since): (&'c [v1::Cluster], Option<LogTime>),
-        keys: &[PointKey],
+        keys: &[BackupKey],
         read: impl AsyncFn(&str, &ClusterBackups) -> Result<T>,
         report: impl Fn(&[ClusterAnswer<'c, T>]) -> V,
         mut on_cluster: impl FnMut(&dyn Fn() -> V) -> ControlFlow<()>,

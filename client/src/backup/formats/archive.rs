@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use point::text::escape;
+use backup::text::escape;
 use vault_format::{ArchiveError, Snapshot};
 
 use crate::{Error, Result};

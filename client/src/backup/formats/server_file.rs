@@ -4,13 +4,13 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use backup::DecryptionKey;
+use backup::export::ExportBackupStore;
+use backup::restore::{RestoreTarget, convert_server_file};
+use backup::source::Source;
+use backup::store::SharedStore;
+use backup::text::escape;
 use bundle::Kek;
-use point::DecryptionKey;
-use point::export::ExportPointStore;
-use point::point_store::SharedStore;
-use point::restore::{RestoreTarget, convert_server_file};
-use point::source::Source;
-use point::text::escape;
 use proto::input_file;
 use proto_types::LogTime;
 use source_http::blocking;
@@ -18,7 +18,7 @@ use source_neuvector::SavedExport;
 use vault_format::{Product, Snapshot};
 
 use super::archive::{self, flaw_to_error};
-use crate::backup::PointKey;
+use crate::backup::BackupKey;
 use crate::files::private;
 use crate::{Error, Result, Session};
 
@@ -50,7 +50,7 @@ impl ServerFile {
     /// Returns why a file is not of this kind, unless it is an export of strongroom.
     pub fn diagnose(self, path: &Path) -> Option<Error> {
         match self {
-            _ if ExportPointStore::peek(path).is_some() => None,
+            _ if ExportBackupStore::peek(path).is_some() => None,
             Self::Snapshot => archive::open(path).err(),
             Self::NeuVectorExport => SavedExport::read(path).err().map(Error::from),
         }
@@ -58,7 +58,7 @@ impl ServerFile {
 
     /// Returns whether a file is a safety file from the restore of a server's file.
     pub fn is_safety_file(path: &Path) -> bool {
-        ExportPointStore::peek(path).is_some_and(|info| info.is_server_file())
+        ExportBackupStore::peek(path).is_some_and(|info| info.is_server_file())
     }
 
     /// Returns whether a restore of a server's file has this backup ID.
@@ -75,7 +75,7 @@ impl ServerFile {
     pub(crate) async fn open(
         self,
         path: &Path,
-        (targets, key): (&[Box<dyn RestoreTarget>], &PointKey),
+        (targets, key): (&[Box<dyn RestoreTarget>], &BackupKey),
         session: &Session,
     ) -> Result<SharedStore> {
         let DecryptionKey::Kek(kek) = key.opener() else {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use point::text::escape::plain;
+use backup::text::escape::plain;
 use proto_types::Code;
 use serde::Serialize;
 use serde_json::value::RawValue;

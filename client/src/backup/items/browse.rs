@@ -3,15 +3,15 @@
 
 use std::collections::BTreeSet;
 
+use backup::OpenedBackup;
+use backup::diff::RenderedChange;
+use backup::history::item_comparison::is_key;
+use backup::history::items::find;
+use backup::items::content_query::ContentQuery;
+use backup::items::document::{DocumentBody, ItemDocument, SecretDisplay};
+use backup::restore::incomplete_sources;
+use backup::store::{BackupInfo, BackupSelector};
 use bundle::{Item, ItemKey};
-use point::OpenedPoint;
-use point::diff::RenderedChange;
-use point::history::item_comparison::is_key;
-use point::history::items::find;
-use point::items::content_query::ContentQuery;
-use point::items::document::{DocumentBody, ItemDocument, SecretDisplay};
-use point::point_store::{PointInfo, PointSelector};
-use point::restore::incomplete_sources;
 use proto::v1;
 use proto::v1::audit_client::AuditClient;
 use proto::v1::record_backup_use_request::Usage;
@@ -21,7 +21,7 @@ use sources::history::TEXT_BYTES_MAX;
 
 use super::{targets, tree};
 use crate::backup::store::reader::backup_id;
-use crate::backup::{BackupRef, ItemId, PointKey, Repository, TreeEntry, TrustView, status_word};
+use crate::backup::{BackupKey, BackupRef, ItemId, Repository, TreeEntry, TrustView, status_word};
 use crate::{Client, Observer, Result};
 
 /// Maximum content that a search holds in memory, and that it reads in total.
@@ -31,7 +31,7 @@ const SEARCH_BYTES_MAX: u64 = 256 << 20;
 /// A decrypted backup. It holds a read lease until it is dropped or closed.
 pub struct BackupBrowser {
     client: Client,
-    opened: OpenedPoint,
+    opened: OpenedBackup,
     entries: Vec<TreeEntry>,
     /// The items that the newest backup stores as keys. Their older versions are secret too.
     newest_keys: BTreeSet<ItemKey>,
@@ -86,7 +86,7 @@ pub struct SearchResult<'a> {
 impl Client {
     /// Decrypts a backup with whichever key belongs to its cluster.
     #[proto::boxed]
-    pub async fn browse(&self, backup: &BackupRef, keys: &[PointKey]) -> Result<BackupBrowser> {
+    pub async fn browse(&self, backup: &BackupRef, keys: &[BackupKey]) -> Result<BackupBrowser> {
         let newest_keys = self.repository().newest_keys(backup, keys).await?;
         let opened = self.open_backup((&backup.cluster, backup.selector()), keys).await?;
         let entries = tree::entries(&opened.manifest().items);
@@ -94,7 +94,7 @@ impl Client {
     }
 
     /// Records in the audit log that a backup's secret values are about to be shown.
-    pub(crate) async fn record_reveal(&self, info: &PointInfo) -> Result<()> {
+    pub(crate) async fn record_reveal(&self, info: &BackupInfo) -> Result<()> {
         let request = v1::RecordBackupUseRequest {
             write_id: Some(self.next_write_id()),
             cluster_id: info.cluster.as_bytes().to_vec().into(),
@@ -121,15 +121,15 @@ impl Repository {
     pub(crate) async fn newest_keys(
         &self,
         backup: &BackupRef,
-        keys: &[PointKey],
+        keys: &[BackupKey],
     ) -> Result<BTreeSet<ItemKey>> {
-        let newest = self.get_backup(&backup.cluster, PointSelector::Newest).await?.sequence;
+        let newest = self.get_backup(&backup.cluster, BackupSelector::Newest).await?.sequence;
         if backup.sequence.is_none_or(|sequence| sequence.get() == newest) {
             return Ok(BTreeSet::new());
         }
         let open = async {
             let located =
-                self.locate(&backup.cluster, PointSelector::Newest, v1::ReadPurpose::Read);
+                self.locate(&backup.cluster, BackupSelector::Newest, v1::ReadPurpose::Read);
             located.await?.open_with_any(keys, self.session()).await
         };
         match open.await {
@@ -311,7 +311,7 @@ impl BackupBrowser {
 }
 
 /// Reports a replaced signing key, withheld items and sources that are not complete.
-pub(crate) fn warn_about_backup(opened: &OpenedPoint, observer: &dyn Observer) {
+pub(crate) fn warn_about_backup(opened: &OpenedBackup, observer: &dyn Observer) {
     // Browsing an older backup needs no note.
     TrustView { newer_seen: None, ..TrustView::of(opened) }.warn_of_problems(observer);
     for source in incomplete_sources(opened) {

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use backup::OpenedBackup;
+use backup::history::{HistoryItemFilter, HistoryReader};
+use backup::store::BackupInfo;
 use bundle::{Item, ItemKey};
-use point::OpenedPoint;
-use point::history::{HistoryItemFilter, HistoryReader};
-use point::point_store::PointInfo;
 use proto_types::Code;
 use source_kubernetes::KindCatalog;
 use sources::history::{ItemNameMatcher, NameSearch};
@@ -107,7 +107,7 @@ impl ItemFilter {
     pub(crate) async fn choose(
         &self,
         mut labels: ObjectSelection,
-        backups: &[&OpenedPoint],
+        backups: &[&OpenedBackup],
         session: &Session,
     ) -> Result<HistoryItemFilter> {
         let ids: Vec<String> = backups.iter().map(|backup| backup_id(backup.info())).collect();
@@ -166,7 +166,7 @@ impl ObjectSelection {
     pub(crate) async fn read(
         &mut self,
         reader: &HistoryReader<'_>,
-        versions: impl Iterator<Item = (&PointInfo, &Item)>,
+        versions: impl Iterator<Item = (&BackupInfo, &Item)>,
         session: &Session,
     ) -> Result<()> {
         if self.selects_all() {
@@ -188,7 +188,7 @@ impl ObjectSelection {
     /// Reads the labels of the wanted objects in one backup.
     pub(crate) async fn read_backup(
         &mut self,
-        backup: &OpenedPoint,
+        backup: &OpenedBackup,
         wanted: &HistoryItemFilter,
         session: &Session,
     ) -> Result<()> {

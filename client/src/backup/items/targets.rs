@@ -3,13 +3,13 @@
 
 use std::mem::take;
 
+use backup::OpenedBackup;
+use backup::inspect::item_kind_name;
+pub(crate) use backup::patterns::escaped;
+use backup::restore::{RestoreTarget, TargetUndo, UndoInputs};
+use backup::store::BackupInfo;
+use backup::text::escape::plain;
 use bundle::{Item, ItemKind};
-use point::OpenedPoint;
-use point::inspect::item_kind_name;
-pub(crate) use point::patterns::escaped;
-use point::point_store::PointInfo;
-use point::restore::{RestoreTarget, TargetUndo, UndoInputs};
-use point::text::escape::plain;
 use proto_types::Code;
 use source_http::{SnapshotOrigin, is_record_of};
 use source_kubernetes::{KubeConnection, ObjectName, is_marked_terminating};
@@ -44,7 +44,7 @@ pub(crate) fn is_server_target(kind: &str) -> bool {
 /// that the backup has items below its path. For `is_other`, see [`origin_flags`].
 pub(crate) fn item_args(
     item: &Item,
-    info: &PointInfo,
+    info: &BackupInfo,
     has_children: bool,
     is_other: bool,
 ) -> Vec<String> {
@@ -66,12 +66,12 @@ pub(crate) fn item_args(
 }
 
 /// Returns the `restore` arguments that select the Namespace `item` with its contents.
-pub(crate) fn namespace_args(name: &str, item: &Item, info: &PointInfo) -> Vec<String> {
+pub(crate) fn namespace_args(name: &str, item: &Item, info: &BackupInfo) -> Vec<String> {
     [vec!["--namespace".to_owned(), name.to_owned()], target_args(item, info, false)].concat()
 }
 
 /// Returns the `restore` arguments that select the usual target of an item.
-pub(crate) fn target_args(item: &Item, info: &PointInfo, is_other: bool) -> Vec<String> {
+pub(crate) fn target_args(item: &Item, info: &BackupInfo, is_other: bool) -> Vec<String> {
     let args = match origin_flags(item, is_other) {
         Some(flags) if info.proofs.len() > 1 => [&["--source", &item.key.source], flags].concat(),
         Some(flags) => flags.to_vec(),
@@ -116,7 +116,7 @@ pub(crate) fn wrong_target_hint(targets: &[Box<dyn RestoreTarget>], item: &Item)
 }
 
 /// Returns a pattern that matches only this item.
-pub(crate) fn pattern(item: &Item, info: &PointInfo) -> String {
+pub(crate) fn pattern(item: &Item, info: &BackupInfo) -> String {
     let path = &item.key.path;
     let is_file = origin_flags(item, false).is_none();
     let mut pattern = String::new();
@@ -186,7 +186,7 @@ impl ServerAccess {
 }
 
 /// Returns whether a safety file finds its server through a cluster, and cannot verify that cluster.
-pub(crate) fn needs_context(file: &OpenedPoint) -> bool {
+pub(crate) fn needs_context(file: &OpenedBackup) -> bool {
     let mut origins = file.manifest().items.iter().filter_map(SnapshotOrigin::of);
     origins.any(|origin| origin.app_binding.is_some())
 }

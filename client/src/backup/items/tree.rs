@@ -1,10 +1,10 @@
 //! Arranges the items of a backup in folders: Kubernetes objects by namespace and kind, and all
 //! other items by path. Performs no I/O.
 
+use backup::history::item_comparison::is_key;
+use backup::inspect::ItemListing;
+use backup::store::BackupInfo;
 use bundle::{Item, ItemKind};
-use point::history::item_comparison::is_key;
-use point::inspect::ItemListing;
-use point::point_store::PointInfo;
 
 use super::targets::{object_name, origin_flags, pattern, target_args};
 use crate::backup::ItemId;
@@ -74,7 +74,7 @@ pub(crate) fn has_children(items: &[Item], parent: &Item) -> bool {
 
 /// Returns the `restore` arguments for the folder at `depth` that contains `items`, or `None` if no
 /// arguments select exactly that folder. A source has depth 1.
-pub(crate) fn folder_args(items: &[&Item], depth: usize, info: &PointInfo) -> Option<Vec<String>> {
+pub(crate) fn folder_args(items: &[&Item], depth: usize, info: &BackupInfo) -> Option<Vec<String>> {
     let native = items.iter().find(|item| origin_flags(item, false).is_some());
     let item = *native.or(items.first())?;
     let mut args = target_args(item, info, false);

@@ -1,12 +1,12 @@
-//! A `PointStore` that reads a backup directly from a bucket. It takes no read lease, so running
+//! A `BackupStore` that reads a backup directly from a bucket. It takes no read lease, so running
 //! coordinators can prune the backup meanwhile.
 
 use std::sync::Arc;
 
+use backup::store::{BackupInfo, BackupStore, RecencyClaim, StoreError};
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
-use point::point_store::{PointInfo, PointStore, RecencyClaim, StoreError};
 use proto::env::BoxFuture;
 use proto_types::BundleId;
 use storage_bucket::PART_BYTES;
@@ -15,14 +15,14 @@ use tokio::sync::OwnedSemaphorePermit;
 use crate::connection::bucket_reader::BucketReader;
 
 /// One backup in a bucket. It also serves the bundles of the cluster's other backups.
-pub(crate) struct BucketPointStore {
+pub(crate) struct BucketBackupStore {
     pub(crate) bucket: Arc<BucketReader>,
-    pub(crate) info: PointInfo,
+    pub(crate) info: BackupInfo,
     pub(crate) offered_as: RecencyClaim,
 }
 
-impl PointStore for BucketPointStore {
-    fn point(&self) -> &PointInfo {
+impl BackupStore for BucketBackupStore {
+    fn backup(&self) -> &BackupInfo {
         &self.info
     }
 

@@ -1,10 +1,10 @@
 //! Answers queries about clusters and backups from a bucket's catalog, as a coordinator would from
 //! its state.
 
-use coordinator_core::{Cluster, PointRow};
+use backup::store::BackupSelector;
+use backup::text::escape::plain;
+use coordinator_core::{BackupRow, Cluster};
 use coordinator_messages as messages;
-use point::point_store::PointSelector;
-use point::text::escape::plain;
 use proto::v1;
 use proto_types::{Code, LogTime, Sequence};
 
@@ -24,41 +24,41 @@ impl BucketReader {
     }
 
     /// Returns the backups of these clusters without their bundles, newest first.
-    pub(crate) fn points(&self, clusters: &[&str]) -> Result<Vec<v1::Point>> {
+    pub(crate) fn backups(&self, clusters: &[&str]) -> Result<Vec<v1::Point>> {
         let (state, mut rows) = (self.listing().state(), Vec::new());
         for name in clusters {
             let cluster = self.cluster(name)?;
-            rows.extend(state.points(&cluster.id).map(|row| (row, cluster)));
+            rows.extend(state.backups(&cluster.id).map(|row| (row, cluster)));
         }
         if clusters.len() > 1 {
             rows.sort_by_key(|(row, _)| row.commit_position());
         }
-        let points = rows.into_iter().rev();
-        Ok(points.map(|(row, cluster)| self.seen(messages::point(state, row, cluster))).collect())
+        let backups = rows.into_iter().rev();
+        Ok(backups.map(|(row, cluster)| self.seen(messages::backup(state, row, cluster))).collect())
     }
 
     /// Returns the selected backup with its bundles. Fails if a damaged or missing record may list a
     /// better match.
-    pub(crate) fn point(
+    pub(crate) fn backup(
         &self,
         name: &str,
-        selector: PointSelector,
+        selector: BackupSelector,
         observer: &dyn Observer,
     ) -> Result<v1::Point> {
         let (state, cluster) = (self.listing().state(), self.cluster(name)?);
         let row = match selector {
-            PointSelector::Sequence(sequence) => self.numbered(cluster, sequence)?,
-            PointSelector::At(time) => self.newest_until(cluster, time, observer)?,
-            PointSelector::Newest => {
+            BackupSelector::Sequence(sequence) => self.numbered(cluster, sequence)?,
+            BackupSelector::At(time) => self.newest_until(cluster, time, observer)?,
+            BackupSelector::Newest => {
                 self.newest_until(cluster, LogTime::from_millis(u64::MAX), observer)?
             }
         };
-        Ok(self.seen(messages::point_with_bundles(state, row, cluster)))
+        Ok(self.seen(messages::backup_with_bundles(state, row, cluster)))
     }
 
-    fn numbered(&self, cluster: &Cluster, sequence: Sequence) -> Result<&PointRow> {
+    fn numbered(&self, cluster: &Cluster, sequence: Sequence) -> Result<&BackupRow> {
         let listing = self.listing();
-        listing.state().point(&cluster.id, sequence).ok_or_else(|| {
+        listing.state().backup(&cluster.id, sequence).ok_or_else(|| {
             let reason = match listing.removed(cluster.id).any(|it| it.sequence == sequence) {
                 true => "it was pruned, or its objects were deleted",
                 false => "the catalog does not list it",
@@ -76,9 +76,9 @@ impl BucketReader {
         cluster: &Cluster,
         time: LogTime,
         observer: &dyn Observer,
-    ) -> Result<&PointRow> {
+    ) -> Result<&BackupRow> {
         let (listing, name) = (self.listing(), plain(&cluster.name));
-        let found = listing.state().point_at(&cluster.id, time);
+        let found = listing.state().backup_at(&cluster.id, time);
         let after = found.map_or(Sequence::new(0), |row| row.sequence);
         let damaged = listing.damaged_after(cluster.id, after);
         let damaged =
@@ -111,7 +111,7 @@ impl BucketReader {
     fn warn_of_gaps(
         &self,
         cluster: &Cluster,
-        is_wanted: impl Fn(&PointRow) -> bool,
+        is_wanted: impl Fn(&BackupRow) -> bool,
         observer: &dyn Observer,
     ) {
         let (listing, name) = (self.listing(), plain(&cluster.name));
@@ -148,7 +148,7 @@ impl BucketReader {
         let state = self.listing().state();
         state.cluster_named(name).ok_or_else(|| {
             let names: Vec<String> = state.clusters().map(|it| plain(&it.name)).collect();
-            let meant = point::closest_match(name, names.iter().map(String::as_str));
+            let meant = backup::closest_match(name, names.iter().map(String::as_str));
             let known = match meant {
                 Some(meant) => format!("did you mean {meant}?"),
                 None => format!("the bucket has backups of {}.", first_names(&names)),
@@ -159,7 +159,7 @@ impl BucketReader {
         })
     }
 
-    fn seen(&self, point: v1::Point) -> v1::Point {
-        v1::Point { bucket_seen_ms: self.listed_at().as_millis(), ..point }
+    fn seen(&self, backup: v1::Point) -> v1::Point {
+        v1::Point { bucket_seen_ms: self.listed_at().as_millis(), ..backup }
     }
 }

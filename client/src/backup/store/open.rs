@@ -3,14 +3,14 @@
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use backup::export::{ExportBackupStore, ExportError};
+use backup::keys::personal_access::PersonalAccess;
+use backup::keys::pin_store::KnownHeads;
+use backup::opened::BackupReadError;
+use backup::store::{BackupSelector, FleetBackupStore, RecencyClaim, SharedStore, read_small};
+use backup::text::escape::{self, plain};
+use backup::{DecryptionKey, OpenedBackup};
 use bundle::{BundleExpectation, PersonalKey};
-use point::export::{ExportError, ExportPointStore};
-use point::keys::personal_access::PersonalAccess;
-use point::keys::pin_store::KnownHeads;
-use point::opened::PointError;
-use point::point_store::{FleetPointStore, PointSelector, RecencyClaim, SharedStore, read_small};
-use point::text::escape::{self, plain};
-use point::{DecryptionKey, OpenedPoint};
 use proto::v1::ReadPurpose;
 use proto_types::{BundleKind, Code, KeyFingerprint, count};
 
@@ -22,19 +22,19 @@ use crate::keyring::recovery::LoadedRecoveryKey;
 use crate::{Client, Error, Result, Session};
 
 /// A key that decrypts backups, and the remedy to show if it is the wrong one.
-pub struct PointKey {
+pub struct BackupKey {
     opener: DecryptionKey,
     remedy: Option<&'static str>,
 }
 
-impl From<LoadedRecoveryKey> for PointKey {
+impl From<LoadedRecoveryKey> for BackupKey {
     fn from(recovery: LoadedRecoveryKey) -> Self {
         let (secret, remedy) = recovery.into_parts();
         Self { opener: DecryptionKey::Recovery(secret), remedy: Some(remedy) }
     }
 }
 
-impl PointKey {
+impl BackupKey {
     /// Reads a cluster key, which is `state/kek.key` in the agent's directory.
     pub fn from_cluster_key_file(path: impl AsRef<Path>) -> Result<Self> {
         Ok(Self { opener: DecryptionKey::from_kek_file(path.as_ref())?, remedy: None })
@@ -65,7 +65,7 @@ impl PointKey {
     }
 
     /// Converts a decryption error, adding a remedy that fits how the key was provided.
-    pub(crate) fn explain(&self, error: PointError) -> Error {
+    pub(crate) fn explain(&self, error: BackupReadError) -> Error {
         let error = Error::from(error);
         match self.remedy {
             Some(remedy) if error.code() == Code::WrongKey => error.with_remedy(remedy),
@@ -75,7 +75,7 @@ impl PointKey {
 }
 
 /// Rewrites a not-found error to include the requested point in time as it was interpreted.
-pub(crate) fn point_not_found_at(error: Error, cluster: &str, at: Option<&TimeArgument>) -> Error {
+pub(crate) fn backup_not_found_at(error: Error, cluster: &str, at: Option<&TimeArgument>) -> Error {
     match at {
         Some(at) if error.code() == Code::PointNotFound => Error::new(
             Code::PointNotFound,
@@ -86,7 +86,7 @@ pub(crate) fn point_not_found_at(error: Error, cluster: &str, at: Option<&TimeAr
 }
 
 /// A located backup that is not decrypted yet, and this machine's pins.
-pub(crate) struct LocatedPoint {
+pub(crate) struct LocatedBackup {
     /// Access to the backup's encrypted bundles.
     pub(crate) store: SharedStore,
     /// The pins. Empty if there is no operator directory.
@@ -104,7 +104,7 @@ const NOT_AN_EXPORT_REMEDY: &str = "pass a file that `strongroom backup export` 
 const NAMED_MAX: usize = 20;
 
 /// Fails with a list of the lost items if the backup's file is damaged.
-pub(crate) fn require_intact(opened: &OpenedPoint) -> Result<()> {
+pub(crate) fn require_intact(opened: &OpenedBackup) -> Result<()> {
     let lost = opened.lost();
     if lost.is_empty() {
         return Ok(());
@@ -129,9 +129,9 @@ pub(crate) fn require_intact(opened: &OpenedPoint) -> Result<()> {
 pub(crate) async fn find_backup(
     session: &Session,
     cluster: &str,
-    selector: PointSelector,
+    selector: BackupSelector,
     purpose: ReadPurpose,
-) -> Result<LocatedPoint> {
+) -> Result<LocatedBackup> {
     session.repository()?.locate(cluster, selector, purpose).await
 }
 
@@ -140,9 +140,9 @@ impl Client {
     pub(crate) async fn locate(
         &self,
         cluster: &str,
-        selector: PointSelector,
+        selector: BackupSelector,
         purpose: ReadPurpose,
-    ) -> Result<LocatedPoint> {
+    ) -> Result<LocatedBackup> {
         self.repository().locate(cluster, selector, purpose).await
     }
 }
@@ -152,29 +152,29 @@ impl Repository {
     pub(crate) async fn choose_key(
         &self,
         cluster: &str,
-        selector: PointSelector,
-        keys: &[PointKey],
+        selector: BackupSelector,
+        keys: &[BackupKey],
     ) -> Result<usize> {
         // The key of the newest backup also decrypts the earlier ones.
-        for selector in [selector, PointSelector::Newest].into_iter().filter(|_| keys.len() > 1) {
+        for selector in [selector, BackupSelector::Newest].into_iter().filter(|_| keys.len() > 1) {
             let found = self.locate(cluster, selector, ReadPurpose::Read).await?;
             if let Some(index) = found.matching_key(keys).await? {
                 return Ok(index);
             }
         }
-        keys.first().map(|_| 0).ok_or_else(PointKey::missing)
+        keys.first().map(|_| 0).ok_or_else(BackupKey::missing)
     }
 
     /// Locates a backup, and takes a read lease on it.
     pub(crate) async fn locate(
         &self,
         cluster: &str,
-        selector: PointSelector,
+        selector: BackupSelector,
         purpose: ReadPurpose,
-    ) -> Result<LocatedPoint> {
+    ) -> Result<LocatedBackup> {
         let heads = self.heads()?;
         let store = self.open_store(cluster, selector, purpose).await?;
-        Ok(LocatedPoint { store, heads, repository: Some(self.clone()) })
+        Ok(LocatedBackup { store, heads, repository: Some(self.clone()) })
     }
 
     /// Decrypts a backup and records it in `shared`, without saving the pins. Also returns the
@@ -182,16 +182,16 @@ impl Repository {
     pub(crate) async fn open_with_shared_pins(
         &self,
         cluster: &str,
-        selector: PointSelector,
-        keys: &[PointKey],
+        selector: BackupSelector,
+        keys: &[BackupKey],
         shared: &Mutex<KnownHeads>,
-    ) -> Result<(OpenedPoint, KnownHeads)> {
+    ) -> Result<(OpenedBackup, KnownHeads)> {
         let store = self.open_store(cluster, selector, ReadPurpose::Read).await?;
         let heads = shared
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
-            .subset(cluster, store.point().cluster);
-        let mut located = LocatedPoint { store, heads, repository: Some(self.clone()) };
+            .subset(cluster, store.backup().cluster);
+        let mut located = LocatedBackup { store, heads, repository: Some(self.clone()) };
         let opened = located.unlock_any(keys, self.session()).await;
         shared.lock().unwrap_or_else(PoisonError::into_inner).merge(located.heads.clone())?;
         Ok((opened?, located.heads))
@@ -204,7 +204,7 @@ pub enum BackupLocation {
     /// A backup on the coordinators, or in the session's bucket if it has one.
     Fleet {
         cluster: String,
-        selector: PointSelector,
+        selector: BackupSelector,
         /// The point in time as the user entered it, for error messages.
         at: Option<TimeArgument>,
     },
@@ -220,11 +220,11 @@ pub enum BackupLocation {
 impl BackupLocation {
     /// Selects the newest backup of a cluster.
     pub fn newest(cluster: impl Into<String>) -> Self {
-        Self::Fleet { cluster: cluster.into(), selector: PointSelector::Newest, at: None }
+        Self::Fleet { cluster: cluster.into(), selector: BackupSelector::Newest, at: None }
     }
 
     /// Locates the backup for inspection.
-    pub(crate) async fn find(&self, session: &Session) -> Result<LocatedPoint> {
+    pub(crate) async fn find(&self, session: &Session) -> Result<LocatedBackup> {
         match self {
             Self::File { path, partial } => open_export_file(session, path, *partial).await,
             Self::Fleet { cluster, selector, .. } => {
@@ -240,15 +240,15 @@ impl BackupLocation {
 
 /// Takes a read lease on a backup. It is released when the store is dropped, or if the process is
 /// interrupted.
-pub(crate) async fn lease_point(
+pub(crate) async fn lease_backup(
     session: &Session,
     client: Client,
     cluster: &str,
-    selector: PointSelector,
+    selector: BackupSelector,
     purpose: ReadPurpose,
 ) -> Result<SharedStore> {
     let store =
-        FleetPointStore::open(client.connection().clone(), cluster, selector, purpose).await?;
+        FleetBackupStore::open(client.connection().clone(), cluster, selector, purpose).await?;
     let store: SharedStore = Arc::new(store);
     session.track_lease(&store)?;
     Ok(store)
@@ -260,7 +260,7 @@ pub(crate) async fn open_export_file(
     session: &Session,
     file: &Path,
     partial: bool,
-) -> Result<LocatedPoint> {
+) -> Result<LocatedBackup> {
     // A missing file is reported when it is opened.
     if let Ok(kind) = file.metadata().map(|metadata| metadata.file_type())
         && !kind.is_file()
@@ -279,11 +279,11 @@ pub(crate) async fn open_export_file(
         return Err(Error::usage(message).with_remedy(how));
     }
     let heads = session.optional_pins()?;
-    let store = match ExportPointStore::open(file, session.env()).await {
+    let store = match ExportBackupStore::open(file, session.env()).await {
         Ok(store) => store,
         Err(error) => {
             let refused = Error::from(error);
-            match ExportPointStore::open_partial(file, session.env()).await {
+            match ExportBackupStore::open_partial(file, session.env()).await {
                 Ok(store) if partial => store,
                 Ok(_) => {
                     return Err(refused.with_remedy(
@@ -301,7 +301,7 @@ pub(crate) async fn open_export_file(
             }
         }
     };
-    Ok(LocatedPoint { store: Arc::new(store), heads, repository: None })
+    Ok(LocatedBackup { store: Arc::new(store), heads, repository: None })
 }
 
 /// Decrypts a safety file. A cluster key that was rotated after the file was written works through
@@ -309,8 +309,8 @@ pub(crate) async fn open_export_file(
 pub(crate) async fn open_safety_file(
     session: &Session,
     file: &Path,
-    key: &PointKey,
-) -> Result<OpenedPoint> {
+    key: &BackupKey,
+) -> Result<OpenedBackup> {
     let mut located = open_export_file(session, file, false).await?;
     match located.unlock(key, session).await {
         Err(error) if error.code() == Code::WrongKey => {
@@ -334,7 +334,7 @@ const NO_GRANT: &str = "your personal key has no grant for this cluster";
 const NO_READ_KEYS: &str = "you have a grant, but have not received this backup's keys";
 const OTHER_KEYS: &str = "pass the cluster key with --kek, or the shares with --shares";
 
-impl LocatedPoint {
+impl LocatedBackup {
     /// Wraps a backup that belongs to no fleet.
     pub(crate) fn without_fleet(store: SharedStore) -> Self {
         Self { store, heads: KnownHeads::default(), repository: None }
@@ -348,27 +348,31 @@ impl LocatedPoint {
     /// Decrypts the backup without saving pins.
     pub(crate) async fn open_without_pinning(
         mut self,
-        key: &PointKey,
+        key: &BackupKey,
         session: &Session,
-    ) -> Result<OpenedPoint> {
+    ) -> Result<OpenedBackup> {
         self.unlock(key, session).await
     }
 
     /// Decrypts the backup, and attaches the session's external keys.
-    async fn unlock(&mut self, key: &PointKey, session: &Session) -> Result<OpenedPoint> {
+    async fn unlock(&mut self, key: &BackupKey, session: &Session) -> Result<OpenedBackup> {
         let opened = self.decrypt_manifest(key, session).await?;
         Ok(opened.with_external_keys(session.external_keys().clone()))
     }
 
     /// Decrypts the backup. A KEK that is newer than the backup works through the latest backup,
     /// whose key bundle contains the earlier KEKs.
-    async fn decrypt_manifest(&mut self, key: &PointKey, session: &Session) -> Result<OpenedPoint> {
+    async fn decrypt_manifest(
+        &mut self,
+        key: &BackupKey,
+        session: &Session,
+    ) -> Result<OpenedBackup> {
         let grant = match key.opener() {
             DecryptionKey::Personal(access) => Some(self.load_grant(access, session).await?),
             _ => None,
         };
         let (opener, heads) = (key.opener(), &mut self.heads);
-        let opened = OpenedPoint::open(self.store.clone(), opener, heads, session.env()).await;
+        let opened = OpenedBackup::open(self.store.clone(), opener, heads, session.env()).await;
         let error = match opened {
             Ok(mut opened) => {
                 if let Some(signer) = grant.and_then(|grant| grant.certified) {
@@ -389,21 +393,21 @@ impl LocatedPoint {
         let Some(repository) = self.repository.as_ref().filter(|_| may_be_newer) else {
             return Err(key.explain(error));
         };
-        let name = &self.store.point().cluster_name;
+        let name = &self.store.backup().cluster_name;
         let store =
-            repository.open_store(name, PointSelector::Newest, ReadPurpose::Restore).await?;
-        let opened = OpenedPoint::open(store, opener, heads, session.env()).await;
+            repository.open_store(name, BackupSelector::Newest, ReadPurpose::Restore).await?;
+        let opened = OpenedBackup::open(store, opener, heads, session.env()).await;
         // The key does not decrypt the latest backup either, so report the original error.
         let Ok(newest) = opened else { return Err(key.explain(error)) };
         let opener = DecryptionKey::Keyring(newest.keyring().clone());
-        OpenedPoint::open(self.store.clone(), &opener, heads, session.env())
+        OpenedBackup::open(self.store.clone(), &opener, heads, session.env())
             .await
             .map_err(|error| key.explain(error))
     }
 
     /// Adds the user's grant for the backup's cluster to `access`.
     async fn load_grant(&self, access: &PersonalAccess, session: &Session) -> Result<LoadedGrant> {
-        let info = self.store.point();
+        let info = self.store.backup();
         let (cluster, id) = (plain(&info.cluster_name), info.sequence);
         let loaded = |cause: &str, remedy: &str| LoadedGrant {
             refusal: Error::new(Code::WrongKey, format!("cannot decrypt {cluster}@{id}: {cause}"))
@@ -453,11 +457,11 @@ impl LocatedPoint {
     }
 
     /// Returns the index of the first key that is not known to be wrong for this backup.
-    async fn matching_key(&self, keys: &[PointKey]) -> Result<Option<usize>> {
-        let info = self.store.point();
+    async fn matching_key(&self, keys: &[BackupKey]) -> Result<Option<usize>> {
+        let info = self.store.backup();
         let wraps = read_small(&*self.store, info.wraps, BundleKind::Wraps).await?;
         let expect = BundleExpectation::of(info.fleet, info.cluster);
-        let fits = |key: &PointKey| match &key.opener {
+        let fits = |key: &BackupKey| match &key.opener {
             DecryptionKey::Kek(kek) => bundle::open_wraps_with_kek(&wraps, kek, &expect).is_ok(),
             _ => true,
         };
@@ -466,7 +470,7 @@ impl LocatedPoint {
 
     /// Decrypts the backup with the matching key. If none matches, tries each key as a possibly
     /// newer KEK.
-    async fn unlock_any(&mut self, keys: &[PointKey], session: &Session) -> Result<OpenedPoint> {
+    async fn unlock_any(&mut self, keys: &[BackupKey], session: &Session) -> Result<OpenedBackup> {
         let mut tried = keys;
         if keys.len() > 1 {
             let is_newest = self.store.offered_as() == RecencyClaim::Newest;
@@ -474,7 +478,7 @@ impl LocatedPoint {
                 tried = &keys[place..=place];
             }
         }
-        let mut opened = Err(PointKey::missing());
+        let mut opened = Err(BackupKey::missing());
         for key in tried {
             opened = self.unlock(key, session).await;
             if !opened.as_ref().is_err_and(|error| error.code() == Code::WrongKey) {
@@ -485,7 +489,7 @@ impl LocatedPoint {
     }
 
     /// Decrypts the backup, and records it in the pins if it was selected as the latest or by time.
-    pub(crate) async fn open(self, key: &PointKey, session: &Session) -> Result<OpenedPoint> {
+    pub(crate) async fn open(self, key: &BackupKey, session: &Session) -> Result<OpenedBackup> {
         self.open_with_any(std::slice::from_ref(key), session).await
     }
 
@@ -493,9 +497,9 @@ impl LocatedPoint {
     /// clusters.
     pub(crate) async fn open_with_any(
         mut self,
-        keys: &[PointKey],
+        keys: &[BackupKey],
         session: &Session,
-    ) -> Result<OpenedPoint> {
+    ) -> Result<OpenedBackup> {
         let opened = self.unlock_any(keys, session).await;
         let saved = self.heads.save();
         let opened = opened?;

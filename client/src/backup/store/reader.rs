@@ -3,19 +3,19 @@
 
 use std::sync::Mutex;
 
+use backup::OpenedBackup;
+use backup::history::{self, HistoryReader, UnreadBackups};
+use backup::keys::pin_store::KnownHeads;
+use backup::store::{BackupInfo, BackupSelector};
 use futures::FutureExt;
 use futures::future::try_join;
-use point::OpenedPoint;
-use point::history::{self, HistoryReader, UnreadBackups};
-use point::keys::pin_store::KnownHeads;
-use point::point_store::{PointInfo, PointSelector};
 use proto::v1;
 use proto::v1::catalog_client::CatalogClient;
-use proto_types::{Code, LogTime, PointName, Sequence, check_cluster_name, count};
+use proto_types::{BackupId, Code, LogTime, Sequence, check_cluster_name, count};
 use source_kubernetes::KindCatalog;
 use sources::history::NameSearch;
 
-use crate::backup::{BackupLocation, PointKey, Repository};
+use crate::backup::{BackupKey, BackupLocation, Repository};
 use crate::{Client, Error, Result};
 
 /// Maximum concurrent reads of one search. A coordinator accepts 128 requests from one user.
@@ -32,15 +32,15 @@ impl BackupRef {
     /// Parses `CLUSTER` or `CLUSTER@NUMBER`.
     pub fn parse(text: &str) -> std::result::Result<Self, String> {
         if text.contains('@') {
-            let name = text.parse::<PointName>().map_err(|error| error.to_string())?;
+            let name = text.parse::<BackupId>().map_err(|error| error.to_string())?;
             return Ok(Self { cluster: name.cluster, sequence: Some(name.sequence) });
         }
         check_cluster_name(text).map_err(|error| error.to_string())?;
         Ok(Self { cluster: text.to_owned(), sequence: None })
     }
 
-    pub(crate) fn selector(&self) -> PointSelector {
-        self.sequence.map_or(PointSelector::Newest, PointSelector::Sequence)
+    pub(crate) fn selector(&self) -> BackupSelector {
+        self.sequence.map_or(BackupSelector::Newest, BackupSelector::Sequence)
     }
 }
 
@@ -51,7 +51,7 @@ impl From<BackupRef> for BackupLocation {
 }
 
 /// Returns the ID of a backup, such as `harbour@12`.
-pub(crate) fn backup_id(info: &PointInfo) -> String {
+pub(crate) fn backup_id(info: &BackupInfo) -> String {
     format!("{}@{}", info.cluster_name, info.sequence)
 }
 
@@ -65,27 +65,27 @@ pub fn gaps_note(gaps: usize) -> String {
 
 impl Client {
     /// Returns a cluster's backups, newest first. With `since`, stops after the first older one.
-    pub(crate) async fn point_infos(
+    pub(crate) async fn backup_infos(
         &self,
         cluster: &str,
         since: Option<LogTime>,
-    ) -> Result<Vec<PointInfo>> {
+    ) -> Result<Vec<BackupInfo>> {
         let (cluster_name, back_to_ms) = (cluster.to_owned(), since.map_or(0, |it| it.as_millis()));
         let mut request = v1::ListPointsRequest { cluster_name, back_to_ms, ..Default::default() };
-        let mut points = Vec::new();
+        let mut backups = Vec::new();
         loop {
             let page =
                 rpc!(self, "listing backups", CatalogClient::list_points, request.clone()).await?;
-            for point in page.points {
-                let info = PointInfo::from_wire(self.fleet(), point)?;
+            for backup in page.points {
+                let info = BackupInfo::from_wire(self.fleet(), backup)?;
                 let is_older = since.is_some_and(|since| info.committed_ms < since);
-                points.push(info);
+                backups.push(info);
                 if is_older {
-                    return Ok(points);
+                    return Ok(backups);
                 }
             }
             if page.next_page_token.is_empty() {
-                return Ok(points);
+                return Ok(backups);
             }
             request.page_token = page.next_page_token;
         }
@@ -100,9 +100,9 @@ impl Client {
     /// read lease.
     pub(crate) async fn open_backup(
         &self,
-        (cluster, selector): (&str, PointSelector),
-        keys: &[PointKey],
-    ) -> Result<OpenedPoint> {
+        (cluster, selector): (&str, BackupSelector),
+        keys: &[BackupKey],
+    ) -> Result<OpenedBackup> {
         self.locate(cluster, selector, v1::ReadPurpose::Read)
             .await?
             .open_with_any(keys, &self.session)
@@ -117,13 +117,14 @@ impl Repository {
         &self,
         cluster: &str,
         since: Option<LogTime>,
-        keys: &[PointKey],
+        keys: &[BackupKey],
         heads: &Mutex<KnownHeads>,
     ) -> Result<ClusterBackups> {
         let open = |selector| Box::pin(self.open_with_shared_pins(cluster, selector, keys, heads));
-        let (points, newest) =
-            try_join(self.point_infos(cluster, since), open(PointSelector::Newest).map(Ok)).await?;
-        let Some(listed) = points.first().map(|info| info.sequence) else {
+        let (backups, newest) =
+            try_join(self.backup_infos(cluster, since), open(BackupSelector::Newest).map(Ok))
+                .await?;
+        let Some(listed) = backups.first().map(|info| info.sequence) else {
             let message = format!("cluster {cluster} has no backups");
             return Err(Error::new(Code::PointNotFound, message));
         };
@@ -131,23 +132,23 @@ impl Repository {
             Ok((opened, heads)) => {
                 // The two calls may have seen different backups. Start at the opened one, because
                 // only that is checked for rollback (invariant K3).
-                let (mut points, sequence) = (points, opened.info().sequence);
+                let (mut backups, sequence) = (backups, opened.info().sequence);
                 if sequence != listed {
-                    points.retain(|info| info.sequence < sequence);
-                    points.insert(0, opened.info().clone());
+                    backups.retain(|info| info.sequence < sequence);
+                    backups.insert(0, opened.info().clone());
                 }
-                return Ok(ClusterBackups { opened, heads, points });
+                return Ok(ClusterBackups { opened, heads, backups });
             }
             Err(error) if error.code() == Code::WrongKey => error,
             Err(error) => return Err(error),
         };
         // A cluster that lost its keys has several lineages, and the key may belong to an older
         // one.
-        let older = points.windows(2).filter(|two| two[0].lineage != two[1].lineage);
+        let older = backups.windows(2).filter(|two| two[0].lineage != two[1].lineage);
         let older: Vec<Sequence> = older.map(|two| two[1].sequence).collect();
         for sequence in older {
-            match open(PointSelector::Sequence(sequence)).await {
-                Ok((opened, heads)) => return Ok(ClusterBackups { opened, heads, points }),
+            match open(BackupSelector::Sequence(sequence)).await {
+                Ok((opened, heads)) => return Ok(ClusterBackups { opened, heads, backups }),
                 // The backup may have been pruned after it was listed.
                 Err(error) if matches!(error.code(), Code::WrongKey | Code::PointNotFound) => {}
                 Err(error) => return Err(error),
@@ -164,7 +165,7 @@ impl Repository {
     ) -> Result<Vec<Sequence>> {
         match unread.is_empty() {
             true => Ok(Vec::new()),
-            false => Ok(history::take_removed(unread, &self.point_infos(cluster, None).await?)),
+            false => Ok(history::take_removed(unread, &self.backup_infos(cluster, None).await?)),
         }
     }
 }
@@ -172,10 +173,10 @@ impl Repository {
 /// The backups of one cluster, with one of them decrypted.
 pub(crate) struct ClusterBackups {
     /// The owner must release its read lease.
-    pub(crate) opened: OpenedPoint,
+    pub(crate) opened: OpenedBackup,
     heads: KnownHeads,
     /// Newest first.
-    pub(crate) points: Vec<PointInfo>,
+    pub(crate) backups: Vec<BackupInfo>,
 }
 
 impl ClusterBackups {
@@ -188,14 +189,18 @@ impl ClusterBackups {
         let mut kinds = KindCatalog::default();
         kinds.add_backup(&self.opened).await?;
         if !kinds.is_empty() && search.names_kinds() {
-            kinds.add_history(reader, &self.points).await?;
+            kinds.add_history(reader, &self.backups).await?;
         }
         Ok(kinds)
     }
 
     /// Returns a reader for a search that reads up to `clusters` clusters at a time.
-    pub(crate) fn reader<'a>(&'a self, keys: &'a [PointKey], clusters: usize) -> HistoryReader<'a> {
-        HistoryReader::with(&self.opened, keys.iter().map(PointKey::opener).collect(), &self.heads)
+    pub(crate) fn reader<'a>(
+        &'a self,
+        keys: &'a [BackupKey],
+        clusters: usize,
+    ) -> HistoryReader<'a> {
+        HistoryReader::with(&self.opened, keys.iter().map(BackupKey::opener).collect(), &self.heads)
             .with_concurrency(READS_MAX / clusters.max(1))
     }
 }

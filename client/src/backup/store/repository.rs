@@ -3,14 +3,14 @@
 
 use std::sync::Arc;
 
-use point::keys::pin_store::KnownHeads;
-use point::point_store::{PointInfo, PointSelector, SharedStore};
+use backup::keys::pin_store::KnownHeads;
+use backup::store::{BackupInfo, BackupSelector, SharedStore};
 use proto::v1::fleet_client::FleetClient;
 use proto::v1::{self, ReadPurpose};
 use proto_types::{Code, LogTime};
 
-use super::bucket::BucketPointStore;
-use crate::backup::{BackupList, ListOptions, PointView, lease_point, list};
+use super::bucket::BucketBackupStore;
+use crate::backup::{BackupList, BackupView, ListOptions, lease_backup, list};
 use crate::connection::bucket_reader::BucketReader;
 use crate::{Client, Config, Result, Session};
 
@@ -34,9 +34,9 @@ impl Session {
 
     /// Loads the user's pins, if there is an operator directory. A restore must work without one.
     pub(crate) fn optional_pins(&self) -> Result<KnownHeads> {
-        let operator =
-            self.operator_dir().ok().filter(|it| it.join(crate::connection::config::FILE).exists());
-        Ok(match operator {
+        let user =
+            self.user_dir().ok().filter(|it| it.join(crate::connection::config::FILE).exists());
+        Ok(match user {
             Some(directory) => KnownHeads::load(&Config::load(&directory)?.pins)?,
             None => KnownHeads::in_memory(),
         })
@@ -106,47 +106,47 @@ impl Repository {
         };
         bucket.warn_about(&names, session.observer());
         let limit = options.limit.and_then(|it| usize::try_from(it).ok()).unwrap_or(usize::MAX);
-        let backups = bucket.points(&names)?.iter().take(limit).map(PointView::from).collect();
+        let backups = bucket.backups(&names)?.iter().take(limit).map(BackupView::from).collect();
         let revoked = clusters.iter().filter(|it| it.revoked && names.contains(&it.name.as_str()));
         Ok(BackupList { backups, revoked_clusters: revoked.map(|it| it.name.clone()).collect() })
     }
 
     /// Returns all backups of a cluster, newest first.
-    pub(crate) async fn points(&self, cluster: &str) -> Result<Vec<v1::Point>> {
+    pub(crate) async fn backups(&self, cluster: &str) -> Result<Vec<v1::Point>> {
         match self {
-            Self::Fleet(client) => list::points(client, cluster).await,
-            Self::Bucket(_, bucket) => bucket.points(&[cluster]),
+            Self::Fleet(client) => list::backups(client, cluster).await,
+            Self::Bucket(_, bucket) => bucket.backups(&[cluster]),
         }
     }
 
     /// Returns a cluster's backups, newest first. With `since`, stops after the first older one.
-    pub(crate) async fn point_infos(
+    pub(crate) async fn backup_infos(
         &self,
         cluster: &str,
         since: Option<LogTime>,
-    ) -> Result<Vec<PointInfo>> {
+    ) -> Result<Vec<BackupInfo>> {
         let bucket = match self {
-            Self::Fleet(client) => return client.point_infos(cluster, since).await,
+            Self::Fleet(client) => return client.backup_infos(cluster, since).await,
             Self::Bucket(_, bucket) => bucket,
         };
-        let points = bucket.points(&[cluster])?;
+        let backups = bucket.backups(&[cluster])?;
         let is_older =
-            |point: &v1::Point| since.is_some_and(|it| point.committed_ms < it.as_millis());
-        let count = points.iter().position(is_older).map_or(usize::MAX, |at| at + 1);
-        let info = |point: v1::Point| Ok(PointInfo::from_wire(bucket.fleet(), point)?);
-        points.into_iter().take(count).map(info).collect()
+            |backup: &v1::Point| since.is_some_and(|it| backup.committed_ms < it.as_millis());
+        let count = backups.iter().position(is_older).map_or(usize::MAX, |at| at + 1);
+        let info = |backup: v1::Point| Ok(BackupInfo::from_wire(bucket.fleet(), backup)?);
+        backups.into_iter().take(count).map(info).collect()
     }
 
     /// Returns the details of one backup.
     pub(crate) async fn get_backup(
         &self,
         cluster: &str,
-        selector: PointSelector,
-    ) -> Result<PointView> {
+        selector: BackupSelector,
+    ) -> Result<BackupView> {
         match self {
             Self::Fleet(client) => client.get_backup(cluster, selector).await,
             Self::Bucket(session, bucket) => {
-                Ok(PointView::from(&bucket.point(cluster, selector, session.observer())?))
+                Ok(BackupView::from(&bucket.backup(cluster, selector, session.observer())?))
             }
         }
     }
@@ -170,18 +170,18 @@ impl Repository {
     pub(crate) async fn open_store(
         &self,
         cluster: &str,
-        selector: PointSelector,
+        selector: BackupSelector,
         purpose: ReadPurpose,
     ) -> Result<SharedStore> {
         match self {
             Self::Fleet(client) => {
-                lease_point(client.session(), client.clone(), cluster, selector, purpose).await
+                lease_backup(client.session(), client.clone(), cluster, selector, purpose).await
             }
             Self::Bucket(session, bucket) => {
-                let point = bucket.point(cluster, selector, session.observer())?;
-                let info = PointInfo::from_wire(bucket.fleet(), point)?;
+                let backup = bucket.backup(cluster, selector, session.observer())?;
+                let info = BackupInfo::from_wire(bucket.fleet(), backup)?;
                 let offered_as = selector.offered_as();
-                Ok(Arc::new(BucketPointStore { bucket: bucket.clone(), info, offered_as }))
+                Ok(Arc::new(BucketBackupStore { bucket: bucket.clone(), info, offered_as }))
             }
         }
     }

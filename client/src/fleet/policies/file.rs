@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
+use backup::text::escape;
 use coordinator_policy::{DEFAULT, LIMIT, PolicyFile, RetentionRule, RetentionRuleSet};
-use point::text::escape;
 use proto::{input_file, v1};
 use proto_types::{Code, file_text};
 

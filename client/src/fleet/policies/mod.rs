@@ -316,7 +316,7 @@ impl Client {
             in_force: found.in_force.map(PolicySetView::from),
             applied_by: Some(found.applied_by).filter(|name| !name.is_empty()),
             waiting: found.waiting.map(PolicySetView::from),
-            act: Some(found.act).filter(|act| *act != 0),
+            act: Some(found.act).filter(|change_id| *change_id != 0),
             frozen: found.frozen,
             restored: found.restored,
             stale,

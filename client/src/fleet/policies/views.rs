@@ -10,6 +10,10 @@ use crate::datetime::format_millis;
 use crate::fleet::policies::setting_changes::SettingChangeView;
 use crate::fleet::protection::{PolicySettingView, ProtectionView};
 
+// The released name.
+#[doc(hidden)]
+pub use self::BackupVerdictView as PointVerdictView;
+
 /// One rule of a policy.
 #[derive(Debug, Clone, Serialize)]
 pub struct RuleView {
@@ -84,7 +88,7 @@ impl From<v1::PolicySet> for PolicySetView {
                 name: policy.name,
                 selector: policy.selector.into_iter().map(term).collect(),
                 clusters: policy.clusters,
-                points_most: (!keep.is_empty()).then(|| sum.max_points()),
+                points_most: (!keep.is_empty()).then(|| sum.max_backups()),
                 keep,
                 settings: policy.settings.into_iter().map(PolicySettingView::from).collect(),
             }
@@ -161,7 +165,7 @@ impl EffectiveRetentionView {
 
 /// Whether a backup is kept, and why.
 #[derive(Debug, Serialize)]
-pub struct PointVerdictView {
+pub struct BackupVerdictView {
     pub sequence: u64,
     pub committed: String,
     pub committed_ms: u64,
@@ -187,7 +191,7 @@ pub struct ClusterVerdictView {
     pub labels_act: Option<u64>,
     /// The result for each backup, newest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub verdicts: Vec<PointVerdictView>,
+    pub verdicts: Vec<BackupVerdictView>,
     /// The cluster's schedules, RPO and drills. Set only by `policy show`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub protection: Option<ProtectionView>,
@@ -231,18 +235,18 @@ impl VerdictsView {
                 going: verdict.going.iter().map(|run| [run.first, run.last]).collect(),
                 bundles_freed: verdict.bundles_freed,
                 bytes_freed: verdict.bytes_freed,
-                labels_act: Some(verdict.labels_act).filter(|act| *act != 0),
+                labels_act: Some(verdict.labels_act).filter(|change_id| *change_id != 0),
                 verdicts: Vec::new(),
                 protection: None,
             });
         }
         let Some(cluster) = self.clusters.last_mut() else { return };
-        cluster.verdicts.extend(message.points.into_iter().map(|point| PointVerdictView {
-            sequence: point.sequence,
-            committed: format_millis(point.committed_ms),
-            committed_ms: point.committed_ms,
-            stays: point.stays,
-            reasons: point.reasons,
+        cluster.verdicts.extend(message.points.into_iter().map(|backup| BackupVerdictView {
+            sequence: backup.sequence,
+            committed: format_millis(backup.committed_ms),
+            committed_ms: backup.committed_ms,
+            stays: backup.stays,
+            reasons: backup.reasons,
         }));
     }
 

@@ -1,6 +1,6 @@
 //! Describes a drill record, and checks its signature.
 
-use point::keys::pin_store::KnownHeads;
+use backup::keys::pin_store::KnownHeads;
 use proto::v1;
 use proto_types::{ClusterId, DrillResult, FleetId, KeyFingerprint, SigningPublicKey};
 use serde::Serialize;

@@ -1,7 +1,7 @@
 //! Renders the report as one printable HTML file without scripts or external resources.
 
+use backup::text::escape::plain;
 use jiff::tz::TimeZone;
-use point::text::escape::plain;
 
 use super::{ClusterProblem, ClusterReport, FleetReport, RpoResult, cells};
 use crate::datetime::rfc3339_to_local as local;

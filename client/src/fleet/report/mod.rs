@@ -8,7 +8,7 @@ mod rpo;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use point::keys::pin_store::KnownHeads;
+use backup::keys::pin_store::KnownHeads;
 use proto::v1;
 use proto::v1::tasks_client::TasksClient;
 use proto_types::{FleetId, LogTime, count};

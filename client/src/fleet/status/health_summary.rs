@@ -70,8 +70,8 @@ pub struct HealthSummary {
 impl ClusterStatusView {
     /// Returns the commit time of the newest backup that is known to be good, if there is one.
     pub fn last_good_backup_ms(&self) -> Option<u64> {
-        let good = self.newest_proved.as_ref().filter(|point| point.condition() == "complete");
-        good.map(|point| point.committed_ms)
+        let good = self.newest_proved.as_ref().filter(|backup| backup.condition() == "complete");
+        good.map(|backup| backup.committed_ms)
     }
 
     /// Returns the age of the oldest of the sources' last good backups.

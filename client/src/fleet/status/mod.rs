@@ -14,7 +14,7 @@ use quorum_probe::QuorumVerdict;
 use serde::Serialize;
 
 use self::health_summary::HealthSummary;
-use crate::backup::PointView;
+use crate::backup::BackupView;
 use crate::datetime::{self, format_millis};
 use crate::fleet::clusters::ClusterView;
 use crate::fleet::findings::FindingView;
@@ -102,9 +102,9 @@ pub struct ClusterStatusView {
     /// Whether the cluster is protected.
     pub verdict: Verdict,
     /// The latest backup.
-    pub newest: Option<PointView>,
+    pub newest: Option<BackupView>,
     /// The latest complete backup.
-    pub newest_proved: Option<PointView>,
+    pub newest_proved: Option<BackupView>,
     /// Number of retained backups.
     pub points: u64,
     /// Encrypted size of one replica of the backups.
@@ -230,8 +230,8 @@ fn cluster_status(status: &v1::ClusterStatus) -> ClusterStatusView {
     ClusterStatusView {
         cluster: ClusterView::from(&status.cluster.clone().unwrap_or_default()),
         verdict: status.verdict.clone().unwrap_or_default().into(),
-        newest: status.newest.as_ref().map(PointView::from),
-        newest_proved: status.newest_proved.as_ref().map(PointView::from),
+        newest: status.newest.as_ref().map(BackupView::from),
+        newest_proved: status.newest_proved.as_ref().map(BackupView::from),
         points: status.points,
         stored_bytes: status.stored_bytes,
     }

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use point::point_store::PointInfo;
-use point::text::escape::plain;
+use backup::store::BackupInfo;
+use backup::text::escape::plain;
 use proto::v1::{self, ProofState};
 use proto_types::{Code, LogTime, count};
 
@@ -20,7 +20,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Adds the cause and an alternative to the error of a restore that could not read a bundle.
 pub(crate) async fn explain(
     error: Error,
-    failed: &PointInfo,
+    failed: &BackupInfo,
     context: &RestoreContext<'_>,
 ) -> Error {
     if error.code() != Code::BundleNotFound {
@@ -41,18 +41,19 @@ pub(crate) async fn explain(
     };
     let message = format!("cannot restore {cluster}@{sequence}: {cause}");
     // An older backup is the closest match for a point in time; a complete one beats an incomplete one.
-    let is_complete =
-        |point: &v1::Point| point.proofs.iter().all(|proof| proof.state() == ProofState::Proved);
-    let intact = backups.iter().filter(|point| point.absent_bundles == 0);
+    let is_complete = |backup: &v1::Point| {
+        backup.proofs.iter().all(|status| status.state() == ProofState::Proved)
+    };
+    let intact = backups.iter().filter(|backup| backup.absent_bundles == 0);
     let best = intact.max_by_key(|p| (is_complete(p), p.sequence < sequence, p.sequence));
     let remedy = match best {
-        Some(point) => {
-            let name = format!("{cluster}@{}", point.sequence);
-            let committed = LogTime::from_millis(point.committed_ms);
+        Some(backup) => {
+            let name = format!("{cluster}@{}", backup.sequence);
+            let committed = LogTime::from_millis(backup.committed_ms);
             format!(
                 "the newest {}{} backup with all its bundles is {name}, committed {}: {}",
-                if point.sequence < sequence { "earlier " } else { "" },
-                if is_complete(point) { "complete" } else { "incomplete" },
+                if backup.sequence < sequence { "earlier " } else { "" },
+                if is_complete(backup) { "complete" } else { "incomplete" },
                 datetime::local(committed, context.session.time_zone()),
                 context.observer.how_to_select(&name),
             )
@@ -68,16 +69,16 @@ pub(crate) async fn explain(
 /// Waits until the coordinators have recorded the loss, then returns the number of missing bundles
 /// and the cluster's backups.
 async fn list_once_absent(
-    failed: &PointInfo,
+    failed: &BackupInfo,
     session: &Session,
 ) -> Result<Option<(u64, Vec<v1::Point>)>> {
     let repository = session.repository()?;
     for _ in 0..POLLS {
-        let backups = repository.points(&failed.cluster_name).await?;
-        match backups.iter().find(|point| point.sequence == failed.sequence.get()) {
+        let backups = repository.backups(&failed.cluster_name).await?;
+        match backups.iter().find(|backup| backup.sequence == failed.sequence.get()) {
             None => break,
-            Some(point) if point.absent_bundles > 0 => {
-                return Ok(Some((point.absent_bundles, backups)));
+            Some(backup) if backup.absent_bundles > 0 => {
+                return Ok(Some((backup.absent_bundles, backups)));
             }
             Some(_) => tokio::time::sleep(POLL_INTERVAL).await,
         }

@@ -1,7 +1,7 @@
 //! Collects the caveats about a restore that concern the backup and the selection, not one target.
 
-use point::OpenedPoint;
-use point::restore::{DanglingLink, RestorePlan};
+use backup::OpenedBackup;
+use backup::restore::{DanglingLink, RestorePlan};
 
 use super::last_complete::EarlierCompleteBackup;
 use crate::Result;
@@ -23,7 +23,7 @@ impl PlanCaveats {
     /// Finds the caveats, and warns about unmatched flags and dangling links.
     pub(crate) async fn find(
         context: &RestoreContext<'_>,
-        opened: &OpenedPoint,
+        opened: &OpenedBackup,
         plan: &RestorePlan<'_>,
     ) -> Result<Self> {
         let observer = context.session.observer();

@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use point::OpenedPoint;
-use point::restore::incomplete_sources;
-use point::text::escape::plain;
+use backup::OpenedBackup;
+use backup::restore::incomplete_sources;
+use backup::text::escape::plain;
 use proto::v1::{self, ProofState};
 use proto_types::LogTime;
 use serde::Serialize;
@@ -29,7 +29,7 @@ pub struct CompleteBackup {
 /// The result of searching for an earlier complete backup.
 pub(crate) enum EarlierCompleteBackup {
     /// The latest earlier complete backup.
-    Proved(CompleteBackup),
+    Complete(CompleteBackup),
     /// No earlier backup is complete.
     Nothing,
 }
@@ -37,55 +37,56 @@ pub(crate) enum EarlierCompleteBackup {
 impl EarlierCompleteBackup {
     /// Runs the search. Returns `None` if `sources` are complete in `opened` or the lookup fails.
     pub(crate) async fn find(
-        opened: &OpenedPoint,
+        opened: &OpenedBackup,
         sources: &BTreeSet<String>,
         session: &Session,
     ) -> Option<Self> {
-        incomplete_sources(opened).iter().find(|proof| sources.contains(&proof.source))?;
+        incomplete_sources(opened).iter().find(|status| sources.contains(&status.source))?;
         tokio::time::timeout(LOOKUP_TIMEOUT, search(opened, sources, session)).await.ok()?.ok()
     }
 
     pub(crate) fn backup(&self) -> Option<CompleteBackup> {
         match self {
-            Self::Proved(proved) => Some(proved.clone()),
+            Self::Complete(complete) => Some(complete.clone()),
             Self::Nothing => None,
         }
     }
 
     /// Returns the suggestion as text.
     pub(crate) fn advice(&self, context: &RestoreContext<'_>) -> String {
-        let Self::Proved(CompleteBackup { point, committed_ms, .. }) = self else {
+        let Self::Complete(CompleteBackup { point: backup, committed_ms, .. }) = self else {
             return "no earlier backup is complete either".to_owned();
         };
-        let (point, committed) =
-            (plain(point), datetime::local(*committed_ms, context.session.time_zone()));
+        let (backup, committed) =
+            (plain(backup), datetime::local(*committed_ms, context.session.time_zone()));
         format!(
-            "the newest earlier complete backup is {point}, committed {committed}: to restore it, {}",
-            context.observer.how_to_select(&point)
+            "the newest earlier complete backup is {backup}, committed {committed}: to restore it, {}",
+            context.observer.how_to_select(&backup)
         )
     }
 }
 
 /// Searches the backups, newest first, for a complete one.
 async fn search(
-    opened: &OpenedPoint,
+    opened: &OpenedBackup,
     sources: &BTreeSet<String>,
     session: &Session,
 ) -> Result<EarlierCompleteBackup> {
     let info = opened.info();
-    let points = session.repository()?.points(&info.cluster_name).await?;
-    let is_it = |point: &&v1::Point| {
-        let is_proved = |source: &String| {
-            let mut proofs = point.proofs.iter();
-            proofs.any(|proof| proof.source == *source && proof.state() == ProofState::Proved)
+    let backups = session.repository()?.backups(&info.cluster_name).await?;
+    let is_it = |backup: &&v1::Point| {
+        let is_complete = |source: &String| {
+            let mut source_statuses = backup.proofs.iter();
+            source_statuses
+                .any(|status| status.source == *source && status.state() == ProofState::Proved)
         };
-        point.sequence < info.sequence.get()
-            && point.absent_bundles == 0
-            && sources.iter().all(is_proved)
+        backup.sequence < info.sequence.get()
+            && backup.absent_bundles == 0
+            && sources.iter().all(is_complete)
     };
-    let Some(found) = points.iter().find(is_it) else { return Ok(EarlierCompleteBackup::Nothing) };
+    let Some(found) = backups.iter().find(is_it) else { return Ok(EarlierCompleteBackup::Nothing) };
     let committed_ms = LogTime::from_millis(found.committed_ms);
-    Ok(EarlierCompleteBackup::Proved(CompleteBackup {
+    Ok(EarlierCompleteBackup::Complete(CompleteBackup {
         point: format!("{}@{}", info.cluster_name, found.sequence),
         committed: datetime::rfc3339(committed_ms),
         committed_ms,

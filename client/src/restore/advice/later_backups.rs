@@ -3,11 +3,11 @@
 
 use std::sync::Arc;
 
+use backup::OpenedBackup;
+use backup::history::{HistoryItemFilter, last_before_loss};
+use backup::restore::RestorePlan;
+use backup::store::BackupSelector;
 use bundle::BundleOrigin;
-use point::OpenedPoint;
-use point::history::{HistoryItemFilter, last_before_loss};
-use point::point_store::PointSelector;
-use point::restore::RestorePlan;
 use proto::v1::ReadPurpose;
 use proto_types::Sequence;
 
@@ -19,18 +19,18 @@ use crate::restore::{RestoreContext, origin};
 /// Provides each part of a plan with the later backup that it requests.
 pub(crate) async fn attach_later_backups(
     context: &RestoreContext<'_>,
-    opened: &OpenedPoint,
+    opened: &OpenedBackup,
     plan: &mut RestorePlan<'_>,
 ) -> Result<()> {
     // An export file contains only one backup.
     for part in plan.parts_mut().filter(|_| !context.backup.is_file()) {
         let Some(wanted) = part.history_request() else { continue };
-        let sequence = match part.chosen_later_point() {
+        let sequence = match part.chosen_later_backup() {
             None => find(context, opened, &wanted).await?,
             chosen => chosen,
         };
         if let Some(sequence) = sequence {
-            part.add_from_later_point(open(context, opened, sequence).await?).await?;
+            part.add_from_later_backup(open(context, opened, sequence).await?).await?;
         }
     }
     Ok(())
@@ -38,25 +38,25 @@ pub(crate) async fn attach_later_backups(
 
 async fn find(
     context: &RestoreContext<'_>,
-    opened: &OpenedPoint,
+    opened: &OpenedBackup,
     wanted: &HistoryItemFilter,
 ) -> Result<Option<Sequence>> {
     let history = search_newer(opened, context.key, wanted, context.session).await?;
-    for (point, reason) in &history.unread {
+    for (backup, reason) in &history.unread {
         context
             .session
             .observer()
-            .warn(&format!("cannot check backup {point} for newer items: {reason}"));
+            .warn(&format!("cannot check backup {backup} for newer items: {reason}"));
     }
     Ok(last_before_loss(&history.seen))
 }
 
 async fn open(
     context: &RestoreContext<'_>,
-    opened: &OpenedPoint,
+    opened: &OpenedBackup,
     sequence: Sequence,
-) -> Result<Arc<OpenedPoint>> {
-    let (cluster, selector) = (&opened.info().cluster_name, PointSelector::Sequence(sequence));
+) -> Result<Arc<OpenedBackup>> {
+    let (cluster, selector) = (&opened.info().cluster_name, BackupSelector::Sequence(sequence));
     let found = find_backup(context.session, cluster, selector, ReadPurpose::Restore).await?;
     let mut later = found.open(context.key, context.session).await?;
     if later.signer() != opened.signer() && later.origin() != BundleOrigin::Proven {

@@ -1,8 +1,8 @@
 //! Converts the result of a failed or partial restore into an error with a suggested fix.
 
-use point::OpenedPoint;
-use point::restore::{ItemOutcome, RestoreOutcome, RestoreVerdict, TargetReport};
-use point::text::escape::plain;
+use backup::OpenedBackup;
+use backup::restore::{ItemOutcome, RestoreOutcome, RestoreVerdict, TargetReport};
+use backup::text::escape::plain;
 use proto_types::{Code, count};
 
 use crate::backup::status_word;
@@ -13,7 +13,7 @@ use crate::{Error, Result};
 /// Fails unless the restore or the preview succeeded. `advice` names a complete backup.
 pub(crate) async fn check(
     context: &RestoreContext<'_>,
-    opened: &OpenedPoint,
+    opened: &OpenedBackup,
     outcome: &RestoreOutcome<'_>,
     advice: Option<String>,
 ) -> Result<()> {
@@ -45,9 +45,9 @@ pub(crate) async fn check(
             outcome.outputs[*target].report.as_ref().unwrap_or(&TargetReport::default()),
             *code,
         ),
-        RestoreVerdict::IncompleteSource(proof) => {
-            let (source, reason) = (plain(&proof.source), plain(&proof.reason));
-            let state = status_word(&proof.state);
+        RestoreVerdict::IncompleteSource(status) => {
+            let (source, reason) = (plain(&status.source), plain(&status.reason));
+            let state = status_word(&status.state);
             let message = format!(
                 "the restore finished, but data may be missing because source {source} is {state} in this \
                  backup: {reason}"

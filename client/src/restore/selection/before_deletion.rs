@@ -1,10 +1,10 @@
 //! Finds the backup from before the deletion of a restore's selection. `--at before-deletion` and
 //! the errors that recommend another backup use this one search.
 
-use point::OpenedPoint;
-use point::history::HistoryReader;
-use point::point_store::{PointInfo, PointSelector, RecencyClaim};
-use point::text::escape::plain;
+use backup::OpenedBackup;
+use backup::history::HistoryReader;
+use backup::store::{BackupInfo, BackupSelector, RecencyClaim};
+use backup::text::escape::plain;
 use proto::v1::ReadPurpose;
 use proto_types::{Code, Sequence, count};
 use source_kubernetes::KindCatalog;
@@ -18,7 +18,7 @@ use crate::backup::last_good::{
     last_good_backup,
 };
 use crate::backup::store::reader::backup_id;
-use crate::backup::{BackupLocation, PointKey, find_backup};
+use crate::backup::{BackupKey, BackupLocation, find_backup};
 use crate::datetime::{self, BEFORE_DELETION};
 use crate::restore::{RestoreContext, RestoreRequest};
 use crate::{Error, Result, Session};
@@ -46,7 +46,7 @@ pub struct BackupBeforeDeletion {
 impl BackupBeforeDeletion {
     /// Returns the location to pass to [`restore`](crate::restore::restore()).
     pub fn location(&self) -> BackupLocation {
-        let selector = PointSelector::Sequence(self.sequence);
+        let selector = BackupSelector::Sequence(self.sequence);
         BackupLocation::Fleet { cluster: self.cluster.clone(), selector, at: None }
     }
 }
@@ -60,7 +60,7 @@ impl BackupBeforeDeletion {
 pub async fn before_deletion(
     session: &Session,
     cluster: &str,
-    key: &PointKey,
+    key: &BackupKey,
     request: &RestoreRequest,
 ) -> Result<BackupBeforeDeletion> {
     if !has_selection(request) {
@@ -72,7 +72,7 @@ pub async fn before_deletion(
                  To find recent deletions, run `strongroom changes`",
         ));
     }
-    let located = find_backup(session, cluster, PointSelector::Newest, ReadPurpose::Read).await?;
+    let located = find_backup(session, cluster, BackupSelector::Newest, ReadPurpose::Read).await?;
     let newest = located.open(key, session).await?;
     let found = search(BackupSearch { session, key, request }, &newest).await?;
     let Some(backup) = found.backup.as_ref().filter(|backup| backup.is_intact()) else {
@@ -117,7 +117,7 @@ pub(crate) struct DeletionSearch {
 /// restore. A failure is only a warning.
 pub(crate) async fn search_instead_of(
     context: &RestoreContext<'_>,
-    opened: &OpenedPoint,
+    opened: &OpenedBackup,
 ) -> Option<DeletionSearch> {
     if context.backup.is_file() {
         return None;
@@ -135,13 +135,13 @@ pub(crate) async fn search_instead_of(
 }
 
 /// Searches backward from `opened`. If that finds nothing, the selection may be in later backups.
-async fn search(search: BackupSearch<'_>, opened: &OpenedPoint) -> Result<DeletionSearch> {
+async fn search(search: BackupSearch<'_>, opened: &OpenedBackup) -> Result<DeletionSearch> {
     let (info, repository) = (opened.info(), search.session.repository()?);
-    let all = repository.point_infos(&info.cluster_name, None).await?;
+    let all = repository.backup_infos(&info.cluster_name, None).await?;
     let findings = held_backups::open_losses(search, &info.cluster_name).await.unwrap_or_default();
     let losses = LossSpans::of(&findings);
     // An earlier deletion of the selection may be in these backups.
-    let may_have_deletion = |it: &PointInfo| {
+    let may_have_deletion = |it: &BackupInfo| {
         info.taken_ms.millis_since(it.taken_ms) <= RECREATED_MILLIS_MAX
             || losses.first().is_some_and(|first| first < it.sequence.get())
     };
@@ -150,7 +150,9 @@ async fn search(search: BackupSearch<'_>, opened: &OpenedPoint) -> Result<Deleti
     let mut catalog = KindCatalog::default();
     catalog.add_backup(opened).await?;
     let needs_all = !search.request.objects.names.is_empty();
-    let scan = async |mut backups: &[PointInfo], catalog: &KindCatalog| -> Result<DeletionSearch> {
+    let scan = async |mut backups: &[BackupInfo],
+                      catalog: &KindCatalog|
+           -> Result<DeletionSearch> {
         let mut history = SelectionHistory::new(search.request, opened, catalog, losses.clone())?;
         let mut size = FIRST_BATCH;
         loop {
@@ -267,17 +269,17 @@ impl DeletionSearch {
         }
         let reason = format!(
             "{BEFORE_DELETION} is {}, committed {}: {explanation}",
-            backup.point, backup.committed
+            backup.backup, backup.committed
         );
         (plain(&reason), warnings.iter().map(|warning| plain(warning)).collect())
     }
 
     fn not_found(&self, cluster: &str) -> Error {
         let (message, remedy) = match &self.backup {
-            Some(Recommendation { point, flags, .. }) => (
+            Some(Recommendation { backup, flags, .. }) => (
                 "the selection was already being deleted in the backups that have it".to_owned(),
                 format!(
-                    "to recreate the terminating objects, pass --backup {point}{flags} instead of --at"
+                    "to recreate the terminating objects, pass --backup {backup}{flags} instead of --at"
                 ),
             ),
             None => (self.describe_absence(cluster, "no backup"), self.remedy(cluster)),

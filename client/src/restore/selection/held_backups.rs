@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use backup::OpenedBackup;
+use backup::restore::is_empty_backup;
+use backup::text::escape::plain;
 use futures::future::{Either, select};
-use point::OpenedPoint;
-use point::restore::is_empty_backup;
-use point::text::escape::plain;
 use proto::v1;
 use proto_types::Code;
 use serde::Serialize;
@@ -45,7 +45,7 @@ pub(crate) struct BackupBeforeLoss {
 impl BackupBeforeLoss {
     pub(crate) fn view(&self) -> HeldBackup {
         HeldBackup {
-            point: self.backup.point.clone(),
+            point: self.backup.backup.clone(),
             finding: self.finding.as_ref().map(|finding| finding.kind.clone()),
             source: self.finding.as_ref().map(|finding| finding.subject.clone()),
             command: self.command.clone(),
@@ -84,7 +84,7 @@ pub(crate) async fn with_losses<T>(
 /// Returns the earlier backups to recommend, oldest first. A failed lookup does not fail the
 /// restore.
 pub(crate) async fn find(
-    opened: &OpenedPoint,
+    opened: &OpenedBackup,
     losses: Option<Vec<v1::Finding>>,
     context: &RestoreContext<'_>,
 ) -> Vec<BackupBeforeLoss> {
@@ -107,7 +107,7 @@ pub(crate) async fn find(
 /// restores it. Older agents hold backups that were taken after a deletion had started.
 async fn check(
     held: Vec<(u64, Option<v1::Finding>)>,
-    opened: &OpenedPoint,
+    opened: &OpenedBackup,
     context: &RestoreContext<'_>,
 ) -> Result<Vec<BackupBeforeLoss>> {
     let mut checked = Vec::new();
@@ -163,7 +163,7 @@ pub(crate) async fn open_losses(
 }
 
 async fn look_up(
-    opened: &OpenedPoint,
+    opened: &OpenedBackup,
     findings: &[v1::Finding],
     context: &RestoreContext<'_>,
 ) -> Result<Vec<(u64, Option<v1::Finding>)>> {
@@ -184,8 +184,8 @@ async fn look_up(
     held.reverse();
     held.sort_by_key(|(held, _)| *held);
     if held.is_empty() && is_empty_backup(opened, |_| true) {
-        let points = repository.points(cluster).await?;
-        let earlier = points.iter().find(|it| it.sequence < chosen && it.logical_bytes > 0);
+        let backups = repository.backups(cluster).await?;
+        let earlier = backups.iter().find(|it| it.sequence < chosen && it.logical_bytes > 0);
         return Ok(earlier.map(|it| (it.sequence, None)).into_iter().collect());
     }
     Ok(held.into_iter().map(|(held, finding)| (held, Some(finding.clone()))).collect())

@@ -4,14 +4,14 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use bundle::{Item, ItemKind};
-use point::OpenedPoint;
-use point::history::{
+use backup::OpenedBackup;
+use backup::history::{
     self, BackupView, HistoryItemFilter, HistoryReader, SearchDepth, UnreadBackups,
 };
-use point::patterns::Patterns;
-use point::point_store::PointInfo;
-use point::restore::RestoreItemSelection;
+use backup::patterns::Patterns;
+use backup::restore::RestoreItemSelection;
+use backup::store::BackupInfo;
+use bundle::{Item, ItemKind};
 use source_kubernetes::{KindCatalog, ObjectFilter};
 
 use super::missing::matches_item;
@@ -36,7 +36,7 @@ struct SelectionPart {
 impl SelectionPart {
     fn all(
         request: &RestoreRequest,
-        backup: &OpenedPoint,
+        backup: &OpenedBackup,
         catalog: &KindCatalog,
     ) -> Result<Vec<Self>> {
         let (query, whole) = (&request.objects, request.options()?.choice);
@@ -44,7 +44,7 @@ impl SelectionPart {
             let include = patterns("--include", Patterns::new(include))?;
             let mut choice = RestoreItemSelection { include, ..whole.clone() };
             query.apply_catalog(&mut choice, backup, catalog.clone())?;
-            let has_several_sources = backup.manifest().proofs.len() > 1;
+            let has_several_sources = backup.manifest().source_statuses.len() > 1;
             Ok(Self { label, choice, object: None, has_several_sources, needs_record: false })
         };
         if !query.names.is_empty() {
@@ -93,7 +93,7 @@ pub(crate) struct SelectionHistory {
     losses: LossSpans,
     /// For each content that was decrypted, the parts whose filter it passes.
     content_matches: HashMap<u64, Vec<bool>>,
-    pub(crate) backups: Vec<PointInfo>,
+    pub(crate) backups: Vec<BackupInfo>,
     /// For each part, its state in each of `backups`.
     pub(crate) states: Vec<Vec<PartState>>,
     pub(crate) unread: UnreadBackups,
@@ -102,7 +102,7 @@ pub(crate) struct SelectionHistory {
 impl SelectionHistory {
     pub(crate) fn new(
         request: &RestoreRequest,
-        backup: &OpenedPoint,
+        backup: &OpenedBackup,
         catalog: &KindCatalog,
         losses: LossSpans,
     ) -> Result<Self> {
@@ -126,7 +126,7 @@ impl SelectionHistory {
     pub(crate) async fn read(
         &mut self,
         reader: &HistoryReader<'_>,
-        backups: &[PointInfo],
+        backups: &[BackupInfo],
         session: &Session,
     ) -> Result<()> {
         let parts = self.parts.clone();

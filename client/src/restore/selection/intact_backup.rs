@@ -5,10 +5,10 @@
 
 use std::collections::{BTreeSet, HashSet};
 
-use point::OpenedPoint;
-use point::point_store::PointSelector;
-use point::restore::{SelectionSurvey, TerminatingItem};
-use point::text::escape::plain;
+use backup::OpenedBackup;
+use backup::restore::{SelectionSurvey, TerminatingItem};
+use backup::store::BackupSelector;
+use backup::text::escape::plain;
 use proto::detail;
 use proto::v1::{self, ReadPurpose};
 use proto_types::{LogTime, Sequence, count};
@@ -17,7 +17,7 @@ use source_kubernetes::restore::terminating_items;
 use super::objects;
 use crate::backup::items::filter::path_of;
 use crate::backup::items::targets::{has_directory, pattern};
-use crate::backup::{PointKey, find_backup};
+use crate::backup::{BackupKey, find_backup};
 use crate::restore::{RestoreContext, RestoreObserver, RestoreRequest};
 use crate::shell::quoted;
 use crate::{Error, Result, Session, datetime};
@@ -34,7 +34,7 @@ const CLOCK_SKEW_MILLIS: u64 = 60_000;
 #[derive(Clone, Copy)]
 pub(crate) struct BackupSearch<'a> {
     pub(crate) session: &'a Session,
-    pub(crate) key: &'a PointKey,
+    pub(crate) key: &'a BackupKey,
     pub(crate) request: &'a RestoreRequest,
 }
 
@@ -83,7 +83,7 @@ impl SelectionState {
 #[derive(Debug, Clone)]
 pub(crate) struct Recommendation {
     pub(crate) sequence: u64,
-    pub(crate) point: String,
+    pub(crate) backup: String,
     /// The commit time, in the user's time zone.
     pub(crate) committed: String,
     /// The number of selected items.
@@ -107,8 +107,8 @@ impl Recommendation {
     /// Returns the command that repeats the restore with this backup.
     pub(crate) fn command(&self, observer: &dyn RestoreObserver) -> String {
         match self.is_before_deletion && self.is_intact() && self.flags.is_empty() {
-            true => observer.before_deletion_command(&self.point),
-            false => observer.restore_command(&self.point) + &self.flags,
+            true => observer.before_deletion_command(&self.backup),
+            false => observer.restore_command(&self.backup) + &self.flags,
         }
     }
 
@@ -119,24 +119,24 @@ impl Recommendation {
 
     /// Adds the instruction to an error's remedy.
     pub(crate) fn add_to(&self, error: Error, observer: &dyn RestoreObserver) -> Error {
-        error.and_remedy(&self.advice(observer)).with_detail(detail::SUGGESTED_BACKUP, &self.point)
+        error.and_remedy(&self.advice(observer)).with_detail(detail::SUGGESTED_BACKUP, &self.backup)
     }
 
     /// Returns the instruction, which ends with the command.
     pub(crate) fn advice(&self, observer: &dyn RestoreObserver) -> String {
-        let (Self { point, committed, .. }, command) = (self, self.command(observer));
+        let (Self { backup, committed, .. }, command) = (self, self.command(observer));
         plain(&match self.state {
             SelectionState::Intact { stuck: 0 } | SelectionState::Absent => {
-                format!("to restore from {point}, committed {committed}, run: {command}")
+                format!("to restore from {backup}, committed {committed}, run: {command}")
             }
             SelectionState::Intact { stuck } => format!(
-                "to restore from {point}, committed {committed}, without {} that had been \
+                "to restore from {backup}, committed {committed}, without {} that had been \
                  terminating for more than a day, run: {command}",
                 count(stuck as u64, "object")
             ),
             SelectionState::Terminating { .. } => format!(
                 "no backup from before the deletion was found. To recreate the objects that were \
-                 terminating in {point}, committed {committed}, run: {command}"
+                 terminating in {backup}, committed {committed}, run: {command}"
             ),
         })
     }
@@ -155,11 +155,11 @@ pub(crate) enum SearchStart {
 /// backup with the most selected items. `chosen` is the backup that the user chose.
 pub(crate) async fn find(
     search: BackupSearch<'_>,
-    chosen: &OpenedPoint,
+    chosen: &OpenedBackup,
     start: SearchStart,
 ) -> Result<Option<Recommendation>> {
     let (SearchStart::Listed(newest) | SearchStart::Held(newest)) = start;
-    let mut backups = search.session.repository()?.points(&chosen.info().cluster_name).await?;
+    let mut backups = search.session.repository()?.backups(&chosen.info().cluster_name).await?;
     backups.retain(|backup| backup.sequence <= newest && backup.absent_bundles == 0);
     let (mut fullest, mut deleted, mut opened) = (None::<Recommendation>, None::<LogTime>, 0);
     for (index, backup) in backups.iter().enumerate() {
@@ -200,14 +200,14 @@ pub(crate) async fn find(
 
 async fn check(
     search: BackupSearch<'_>,
-    chosen: &OpenedPoint,
+    chosen: &OpenedBackup,
     sequence: u64,
 ) -> Result<Recommendation> {
     if sequence == chosen.info().sequence.get() {
         return describe(search, chosen, chosen).await;
     }
     let (cluster, session) = (&chosen.info().cluster_name, search.session);
-    let selector = PointSelector::Sequence(Sequence::new(sequence));
+    let selector = BackupSelector::Sequence(Sequence::new(sequence));
     let located = find_backup(session, cluster, selector, ReadPurpose::Read).await?;
     let candidate = located.open(search.key, session).await?;
     describe(search, chosen, &candidate).await
@@ -215,15 +215,15 @@ async fn check(
 
 async fn describe(
     search: BackupSearch<'_>,
-    chosen: &OpenedPoint,
-    candidate: &OpenedPoint,
+    chosen: &OpenedBackup,
+    candidate: &OpenedBackup,
 ) -> Result<Recommendation> {
     let (info, items) = (candidate.info(), &candidate.manifest().items);
     let survey = survey(search.request, candidate).await?;
     let kept: HashSet<_> = chosen.manifest().items.iter().map(|item| &item.key).collect();
     let mut state =
         SelectionState::of(&survey, info.taken_ms, |index| !kept.contains(&items[index].key));
-    let point = format!("{}@{}", info.cluster_name, info.sequence);
+    let backup = format!("{}@{}", info.cluster_name, info.sequence);
     let (request, mut more) = (search.request, String::new());
     // Patterns and names restore terminating objects too.
     let is_named = !request.include.is_empty() || !request.objects.names.is_empty();
@@ -237,7 +237,7 @@ async fn describe(
     }
     Ok(Recommendation {
         sequence: info.sequence.get(),
-        point,
+        backup,
         committed: datetime::local(info.committed_ms, search.session.time_zone()),
         items: survey.selected.len(),
         example: survey.selected.first().map(|index| path_of(&items[*index])).unwrap_or_default(),
@@ -250,7 +250,7 @@ async fn describe(
 /// Applies the restore's selection to any backup.
 pub(crate) async fn survey(
     request: &RestoreRequest,
-    backup: &OpenedPoint,
+    backup: &OpenedBackup,
 ) -> Result<SelectionSurvey> {
     let Some(choice) = objects::selection_in(request, backup).await? else {
         return Ok(SelectionSurvey::default());
@@ -264,7 +264,7 @@ pub(crate) async fn survey(
 }
 
 /// Returns patterns that match exactly these items.
-pub(crate) fn patterns(backup: &OpenedPoint, items: &[TerminatingItem]) -> BTreeSet<String> {
+pub(crate) fn patterns(backup: &OpenedBackup, items: &[TerminatingItem]) -> BTreeSet<String> {
     let own = |item: &TerminatingItem| pattern(&backup.manifest().items[item.index], backup.info());
     items.iter().map(|item| item.group_pattern.clone().unwrap_or_else(|| own(item))).collect()
 }

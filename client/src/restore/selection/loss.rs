@@ -4,16 +4,16 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use backup::OpenedBackup;
+use backup::diff::field_managers::ChangeAttribution;
+use backup::patterns::Patterns;
+use backup::restore::RestoreFilter;
+use backup::source::loss::{Comparison, FILE_RULES};
+use backup::source::loss_scope::LossScope;
+use backup::source::source_finding_kinds::{FILES_EMPTIED, MASS_OVERWRITE};
+use backup::store::BackupSelector;
+use backup::text::escape::plain;
 use bundle::{Item, ItemKey, ItemKind};
-use point::OpenedPoint;
-use point::diff::field_managers::ChangeAttribution;
-use point::patterns::Patterns;
-use point::point_store::PointSelector;
-use point::restore::RestoreFilter;
-use point::source::loss::{Comparison, FILE_RULES};
-use point::source::loss_scope::LossScope;
-use point::source::source_finding_kinds::{FILES_EMPTIED, MASS_OVERWRITE};
-use point::text::escape::plain;
 use proto::v1::{self, ReadPurpose};
 use proto_types::{Code, Sequence, count};
 use source_kubernetes::ObjectFilter;
@@ -32,7 +32,7 @@ use crate::{Error, Result, Session};
 #[proto::boxed]
 pub async fn before_loss(session: &Session, cluster: &str, id: u64) -> Result<BackupLocation> {
     let (_, loss) = find(session, cluster, id).await?;
-    let selector = PointSelector::Sequence(Sequence::new(loss.last_good_point));
+    let selector = BackupSelector::Sequence(Sequence::new(loss.last_good_point));
     Ok(BackupLocation::Fleet { cluster: cluster.to_owned(), selector, at: None })
 }
 
@@ -53,30 +53,30 @@ async fn find(session: &Session, cluster: &str, id: u64) -> Result<(v1::Finding,
     )))
 }
 
-async fn open(search: BackupSearch<'_>, cluster: &str, sequence: u64) -> Result<OpenedPoint> {
+async fn open(search: BackupSearch<'_>, cluster: &str, sequence: u64) -> Result<OpenedBackup> {
     let selector = match sequence {
-        0 => PointSelector::Newest,
-        _ => PointSelector::Sequence(Sequence::new(sequence)),
+        0 => BackupSelector::Newest,
+        _ => BackupSelector::Sequence(Sequence::new(sequence)),
     };
     let located = find_backup(search.session, cluster, selector, ReadPurpose::Read).await?;
     located.open(search.key, search.session).await
 }
 
-fn decrypt_scope(finding: &v1::Finding, backups: &[&OpenedPoint]) -> Option<LossScope> {
+fn decrypt_scope(finding: &v1::Finding, backups: &[&OpenedBackup]) -> Option<LossScope> {
     let loss = finding.loss.as_ref()?;
     backups.iter().find_map(|it| LossScope::decrypt(it.keyring(), loss.id, &loss.scope))
 }
 
-fn item_in<'a>(backup: &'a OpenedPoint, key: &ItemKey) -> Option<&'a Item> {
-    point::history::items::find(&backup.manifest().items, key)
+fn item_in<'a>(backup: &'a OpenedBackup, key: &ItemKey) -> Option<&'a Item> {
+    backup::history::items::find(&backup.manifest().items, key)
 }
 
 /// Returns the items of `before` within the scope that `after` lacks, or has overwritten.
 fn lost_items<'a>(
     source: &str,
     scope: &LossScope,
-    before: &'a OpenedPoint,
-    after: &OpenedPoint,
+    before: &'a OpenedBackup,
+    after: &OpenedBackup,
 ) -> Vec<&'a Item> {
     let rules = sources::kind_named(&scope.source_kind).map_or(&FILE_RULES, |kind| &kind.loss);
     let is_terminating = |item: &Item| {
@@ -127,7 +127,7 @@ pub(super) async fn overlap(
     search: BackupSearch<'_>,
     finding: &v1::Finding,
     held: u64,
-    chosen: &OpenedPoint,
+    chosen: &OpenedBackup,
 ) -> Result<Vec<ItemKey>> {
     let (cluster, query) = (&chosen.info().cluster_name, &search.request.objects);
     // A named object may be cluster-scoped, whatever the namespace.
@@ -176,8 +176,8 @@ pub(super) async fn overlap(
 async fn warn_of_other_versions(
     search: BackupSearch<'_>,
     (finding, lost): (&v1::Finding, &[&Item]),
-    before: &OpenedPoint,
-    after: &OpenedPoint,
+    before: &OpenedBackup,
+    after: &OpenedBackup,
 ) -> Result<()> {
     let (cluster, observer) = (&before.info().cluster_name, search.session.observer());
     let lost_keys: HashSet<&ItemKey> = lost.iter().map(|item| &item.key).collect();
@@ -224,7 +224,7 @@ async fn warn_of_other_versions(
 }
 
 /// Narrows the restore to the items of the requested loss, if there is one.
-pub(crate) async fn select(context: &mut RestoreContext<'_>, opened: &OpenedPoint) -> Result<()> {
+pub(crate) async fn select(context: &mut RestoreContext<'_>, opened: &OpenedBackup) -> Result<()> {
     let Some(id) = context.observer.selected_loss() else { return Ok(()) };
     if context.backup.is_file() {
         return Err(Error::usage("an export file has no record of a loss"));

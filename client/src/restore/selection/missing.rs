@@ -5,12 +5,12 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
 
+use backup::OpenedBackup;
+use backup::patterns::Patterns;
+use backup::restore::{DanglingLink, RestoreItemSelection, RestorePlan};
+use backup::store::RecencyClaim;
+use backup::text::escape::{self, plain};
 use bundle::Item;
-use point::OpenedPoint;
-use point::patterns::Patterns;
-use point::point_store::RecencyClaim;
-use point::restore::{DanglingLink, RestoreItemSelection, RestorePlan};
-use point::text::escape::{self, plain};
 use proto_types::{Code, LogTime};
 use sources::history::ItemNameMatcher;
 
@@ -26,7 +26,7 @@ const LINKS_LISTED_MAX: usize = 5;
 
 /// Warns about flags that match nothing in the backup, and returns them.
 pub(crate) async fn warn_unmatched(
-    opened: &OpenedPoint,
+    opened: &OpenedBackup,
     choice: &RestoreItemSelection,
     plan: &RestorePlan<'_>,
     observer: &dyn Observer,
@@ -70,8 +70,8 @@ pub(crate) fn warn_dangling(plan: &RestorePlan<'_>, observer: &dyn Observer) -> 
 }
 
 /// Fails if the backup has no such source, instead of treating it as empty.
-pub(crate) fn check_source(opened: &OpenedPoint, source: Option<&str>) -> Result<()> {
-    let sources = || opened.manifest().proofs.iter().map(|proof| proof.source.as_str());
+pub(crate) fn check_source(opened: &OpenedBackup, source: Option<&str>) -> Result<()> {
+    let sources = || opened.manifest().source_statuses.iter().map(|status| status.source.as_str());
     match source {
         Some(source) if !sources().any(|known| known == source) => {
             let known = plain(&sources().collect::<Vec<_>>().join(", "));
@@ -87,7 +87,7 @@ pub(crate) fn check_source(opened: &OpenedPoint, source: Option<&str>) -> Result
 pub(crate) async fn explain_no_match(
     error: Error,
     context: &RestoreContext<'_>,
-    opened: &OpenedPoint,
+    opened: &OpenedBackup,
 ) -> Error {
     if error.code() != Code::NothingMatches {
         return error;
@@ -102,7 +102,7 @@ pub(crate) async fn explain_no_match(
             named.iter().any(|named| named.matches(item)) || choice.include.matches(&item.key.path);
         (named.is_empty() || is_named) && choice.matches_name(item)
     };
-    let is_of_several = opened.manifest().proofs.len() > 1;
+    let is_of_several = opened.manifest().source_statuses.len() > 1;
     let mut items = opened.manifest().items.iter().filter(|item| !item.key.path.is_empty());
     let is_hidden =
         |item: &&Item| is_asked_for(item) && matches_item(item, &exclude, is_of_several);
@@ -149,7 +149,7 @@ pub(crate) async fn explain_no_match(
 pub(crate) async fn explain_remains(
     error: Error,
     context: &RestoreContext<'_>,
-    opened: &OpenedPoint,
+    opened: &OpenedBackup,
 ) -> Error {
     if error.code() != Code::NothingMatches || Recommendation::is_in(&error) {
         return error;
@@ -174,7 +174,7 @@ pub(crate) fn matches_item(item: &Item, patterns: &Patterns, is_of_several: bool
 }
 
 /// Reports a hint if a restore from the latest backup changed nothing.
-pub(crate) fn note_if_unchanged(opened: &OpenedPoint, is_idle: bool, session: &Session) {
+pub(crate) fn note_if_unchanged(opened: &OpenedBackup, is_idle: bool, session: &Session) {
     let committed = opened.info().committed_ms;
     let age = datetime::age(committed, LogTime::max(session.env().clock.now(), committed));
     if let Some(message) = unchanged_hint(opened.store().offered_as(), is_idle, &age) {

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use backup::OpenedBackup;
+use backup::patterns::Patterns;
+use backup::restore::{RestoreFilter, RestoreItemSelection};
+use backup::text::escape::plain;
 use bundle::Item;
-use point::OpenedPoint;
-use point::patterns::Patterns;
-use point::restore::{RestoreFilter, RestoreItemSelection};
-use point::text::escape::plain;
 use proto_types::Code;
 use source_kubernetes::restore::{ObjectReference, default_namespace};
 use source_kubernetes::{KindCatalog, KubeConnection, ObjectFilter, ObjectName, is_category};
@@ -44,9 +44,9 @@ impl ObjectQuery {
     }
 
     /// Returns a message that lists the backup's Helm releases, if it lacks a requested one.
-    pub(crate) fn missing_release(&self, point: &OpenedPoint) -> Option<String> {
+    pub(crate) fn missing_release(&self, backup: &OpenedBackup) -> Option<String> {
         let releases: BTreeSet<(String, String)> =
-            point.manifest().items.iter().filter_map(ObjectFilter::helm_release_of).collect();
+            backup.manifest().items.iter().filter_map(ObjectFilter::helm_release_of).collect();
         let is_searched =
             |namespace: &String| self.namespaces.is_empty() || self.namespaces.contains(namespace);
         let missing = self.helm_releases.iter().find(|wanted| {
@@ -68,25 +68,25 @@ impl ObjectQuery {
     pub(crate) async fn resolve_kinds(
         &self,
         choice: &mut RestoreItemSelection,
-        point: &OpenedPoint,
+        backup: &OpenedBackup,
     ) -> Result<()> {
         if self.kinds.is_empty() && choice.include.is_empty() && choice.exclude.is_empty() {
             return Ok(());
         }
         let mut catalog = KindCatalog::default();
-        catalog.add_backup(point).await?;
-        self.apply_catalog(choice, point, catalog)
+        catalog.add_backup(backup).await?;
+        self.apply_catalog(choice, backup, catalog)
     }
 
     /// Like [`Self::resolve_kinds`], with the kinds in `catalog`.
     pub(crate) fn apply_catalog(
         &self,
         choice: &mut RestoreItemSelection,
-        point: &OpenedPoint,
+        backup: &OpenedBackup,
         catalog: KindCatalog,
     ) -> Result<()> {
         if !catalog.is_empty() {
-            choice.add_aliases(point.manifest(), |glob| catalog.aliases(glob));
+            choice.add_aliases(backup.manifest(), |glob| catalog.aliases(glob));
         }
         choice.filter = self.filter_with(catalog)?;
         Ok(())
@@ -119,7 +119,7 @@ impl ObjectQuery {
 
 /// Narrows the restore to exactly the named objects, as `--include` with their full paths does. Fails unless
 /// the backup has every one of them.
-pub(crate) async fn select(context: &mut RestoreContext<'_>, opened: &OpenedPoint) -> Result<()> {
+pub(crate) async fn select(context: &mut RestoreContext<'_>, opened: &OpenedBackup) -> Result<()> {
     if context.request.objects.names.is_empty() {
         return Ok(());
     }
@@ -136,7 +136,7 @@ pub(crate) async fn select(context: &mut RestoreContext<'_>, opened: &OpenedPoin
 /// Resolves the request against any backup. Returns `None` if the backup lacks a named object.
 pub(crate) async fn selection_in(
     request: &RestoreRequest,
-    backup: &OpenedPoint,
+    backup: &OpenedBackup,
 ) -> Result<Option<RestoreItemSelection>> {
     let mut choice = request.options()?.choice;
     request.objects.resolve_kinds(&mut choice, backup).await?;
@@ -150,7 +150,7 @@ pub(crate) async fn selection_in(
 /// Returns a pattern for each named object, or the search for the first one that is missing.
 async fn locate_names(
     request: &RestoreRequest,
-    opened: &OpenedPoint,
+    opened: &OpenedBackup,
 ) -> Result<std::result::Result<Vec<String>, ObjectSearch>> {
     let mut catalog = KindCatalog::default();
     catalog.add_backup(opened).await?;
@@ -221,13 +221,13 @@ impl ObjectSearch {
             })
     }
 
-    fn find<'p>(&self, opened: &'p OpenedPoint) -> Vec<&'p Item> {
+    fn find<'p>(&self, opened: &'p OpenedBackup) -> Vec<&'p Item> {
         opened.manifest().items.iter().filter(|item| self.matches(item)).collect()
     }
 
     /// Returns the error for a missing object. It names an older backup or another namespace that
     /// has the object.
-    async fn not_found(self, context: &RestoreContext<'_>, opened: &OpenedPoint) -> Error {
+    async fn not_found(self, context: &RestoreContext<'_>, opened: &OpenedBackup) -> Error {
         let (info, reference) = (opened.info(), self.reference.clone());
         let place = self.namespace.as_ref().map(|name| format!(" in namespace {name}"));
         let message = format!(

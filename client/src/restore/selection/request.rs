@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use point::patterns::Patterns;
-use point::restore::{
+use backup::patterns::Patterns;
+use backup::restore::{
     ConflictPolicy, RestoreItemSelection, RestoreMode, RestoreOptions, RestoreTarget, check_policy,
 };
 use source_directory::restore::DirectoryTarget;
@@ -73,7 +73,7 @@ impl RestoreRequest {
 
 pub(crate) fn patterns(
     flag: &str,
-    read: std::result::Result<Patterns, point::patterns::PatternError>,
+    read: std::result::Result<Patterns, backup::patterns::PatternError>,
 ) -> Result<Patterns> {
     read.map_err(|error| Error::usage(format!("{flag}: {error}")).with_flags_in(flag))
 }

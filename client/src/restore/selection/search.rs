@@ -1,14 +1,14 @@
 //! Explains why a restore did not find the requested items, and checks what later backups contain.
 
+use backup::OpenedBackup;
+use backup::history::{self, BackupView, History, HistoryItemFilter, HistoryReader, SearchDepth};
+use backup::text::escape::plain;
 use bundle::Item;
-use point::OpenedPoint;
-use point::history::{self, BackupView, History, HistoryItemFilter, HistoryReader, SearchDepth};
-use point::text::escape::plain;
 use sources::history::ItemNameMatcher;
 
 use super::before_deletion;
 use super::intact_backup::Recommendation;
-use crate::backup::PointKey;
+use crate::backup::BackupKey;
 use crate::backup::items::filter::path_of;
 use crate::backup::items::targets::pattern;
 use crate::restore::RestoreContext;
@@ -17,26 +17,26 @@ use crate::{Error, Result, Session};
 
 /// Searches the backups that are newer than `opened`.
 pub(crate) async fn search_newer(
-    opened: &OpenedPoint,
-    key: &PointKey,
+    opened: &OpenedBackup,
+    key: &BackupKey,
     wanted: &HistoryItemFilter,
     session: &Session,
 ) -> Result<History> {
     let repository = session.repository()?;
-    let mut points = repository.point_infos(&opened.info().cluster_name, None).await?;
-    points.retain(|point| point.sequence > opened.info().sequence);
+    let mut backups = repository.backup_infos(&opened.info().cluster_name, None).await?;
+    backups.retain(|backup| backup.sequence > opened.info().sequence);
     let heads = repository.heads()?;
     let reader = HistoryReader::with(opened, vec![key.opener()], &heads);
     let (bar, listener) = session.manifest_progress();
     let found =
-        history::search(&reader, &points, (wanted, SearchDepth::Beginning), &listener).await;
+        history::search(&reader, &backups, (wanted, SearchDepth::Beginning), &listener).await;
     bar.finish();
     Ok(found?)
 }
 
 /// The selection of a restore that matched nothing.
 pub(crate) struct UnmatchedRestore<'a> {
-    pub(crate) opened: &'a OpenedPoint,
+    pub(crate) opened: &'a OpenedBackup,
     pub(crate) wanted: HistoryItemFilter,
     /// The requested names, as the user typed them.
     pub(crate) names: &'a [String],
@@ -127,9 +127,9 @@ impl UnmatchedRestore<'_> {
             1 => String::new(),
             number => format!(" (and {} more)", number - 1),
         };
-        let (path, point) = (plain(&found.example), plain(&found.point));
+        let (path, backup) = (plain(&found.example), plain(&found.backup));
         let place = match found.is_intact() {
-            true => format!("is in {point}"),
+            true => format!("is in {backup}"),
             false => "was already being deleted in the backups that have it".to_owned(),
         };
         let message = format!("{}; {path}{more} {place}", error.cli_message());

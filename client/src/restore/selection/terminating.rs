@@ -1,9 +1,9 @@
 //! The error of a restore that skips selected objects because they were being deleted at the time
 //! of the backup.
 
-use point::OpenedPoint;
-use point::restore::{ConflictPolicy, RestorePlan};
-use point::text::escape::plain;
+use backup::OpenedBackup;
+use backup::restore::{ConflictPolicy, RestorePlan};
+use backup::text::escape::plain;
 use proto_types::{Code, count};
 
 use super::before_deletion;
@@ -23,7 +23,7 @@ pub(crate) fn skipped(plan: &RestorePlan<'_>) -> Vec<String> {
 /// before their deletion if there is one. `is_everything` is set if nothing else is selected.
 pub(crate) async fn error(
     context: &RestoreContext<'_>,
-    opened: &OpenedPoint,
+    opened: &OpenedBackup,
     paths: &[String],
     is_everything: bool,
 ) -> Error {

@@ -6,7 +6,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
-use point::text::escape::{self, plain};
+use backup::text::escape::{self, plain};
 use proto_types::{Code, LogTime};
 use rustix::fs::FlockOperation;
 use serde::{Deserialize, Serialize};
@@ -166,7 +166,7 @@ impl Journal {
         let directory = root.join(&id);
         private::refuse_existing(&directory)?;
         private::make_directory(&directory)?;
-        point::files::sync_directory(root)?;
+        backup::files::sync_directory(root)?;
         let lock = lock(&directory)?;
         let others = directories(root)?.into_iter().filter_map(|it| read_header(&it).ok()?);
         let now = session.env().clock.now();
@@ -215,7 +215,7 @@ impl Journal {
         let path = self.directory.join(HEADER_FILE);
         let bytes = serde_json::to_vec_pretty(&self.header)
             .map_err(|error| Error::io("write", &path, &error.into()))?;
-        Ok(point::files::replace(&path, &bytes)?)
+        Ok(backup::files::replace(&path, &bytes)?)
     }
 
     /// Deletes the journal. If that fails, it expires later.

@@ -6,12 +6,12 @@ use std::fs::File;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use futures::future::LocalBoxFuture;
-use point::OpenedPoint;
-use point::restore::{
+use backup::OpenedBackup;
+use backup::restore::{
     JournalRecord, RestoreError, RestoreJournal, RestoreOutcome, SafetyCopy, SafetyFile,
     TargetRestore, WriteLog,
 };
+use futures::future::LocalBoxFuture;
 use source_kubernetes::{KubeConnection, list_contexts};
 
 use super::journal::{
@@ -26,7 +26,7 @@ type ChangedTargets<'a> = Vec<(usize, &'a dyn TargetRestore, Option<&'a SafetyCo
 
 pub(crate) struct JournalWriter<'a> {
     context: &'a RestoreContext<'a>,
-    opened: &'a OpenedPoint,
+    opened: &'a OpenedBackup,
     log: &'a WriteLog,
     /// Set once the journal is durable.
     journal: RefCell<Option<Journal>>,
@@ -35,7 +35,7 @@ pub(crate) struct JournalWriter<'a> {
 impl<'a> JournalWriter<'a> {
     pub(crate) fn new(
         context: &'a RestoreContext<'a>,
-        opened: &'a OpenedPoint,
+        opened: &'a OpenedBackup,
         log: &'a WriteLog,
     ) -> Self {
         Self { context, opened, log, journal: RefCell::default() }
@@ -169,7 +169,7 @@ impl<'a> JournalWriter<'a> {
                     let cause = std::error::Error::source(&error).map(ToString::to_string);
                     Error::new(error.code(), cause.unwrap_or_else(|| error.to_string()))
                 })?;
-                Ok(point::files::move_durably(&file, &role.path(directory, index))?)
+                Ok(backup::files::move_durably(&file, &role.path(directory, index))?)
             };
         if let Some(items) = record.written.take() {
             let file = SafetyFile::of_source(self.opened, directory, "journal", items).await;

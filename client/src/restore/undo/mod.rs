@@ -9,8 +9,8 @@ mod target_files;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use point::restore::{ConflictPolicy, ItemReport, RestoreRun, TargetUndo, UndoAction, UndoItem};
-use point::text::escape::plain;
+use backup::restore::{ConflictPolicy, ItemReport, RestoreRun, TargetUndo, UndoAction, UndoItem};
+use backup::text::escape::plain;
 use proto::fleet_client::FleetClient;
 use proto::v1::RestoreCounts;
 use proto_types::{Code, count};
@@ -19,7 +19,7 @@ use serde::Serialize;
 use self::journal::{Journal, JournalState, JournalTarget, JournaledRestore, UndoCommand};
 use self::target_files::{TargetFiles, missing_safety_file};
 use super::{PLAN_FRESH_MILLIS, RestoreAudit};
-use crate::backup::PointKey;
+use crate::backup::BackupKey;
 use crate::backup::items::targets::ServerAccess;
 use crate::restore::agent_reinstall::RepeatedArgs;
 use crate::{Client, Error, Result, Session};
@@ -147,7 +147,7 @@ impl UndoObserver for () {}
 impl Client {
     /// Undoes a restore without asking for confirmation. See [`undo`].
     #[proto::boxed]
-    pub async fn undo(&self, key: &PointKey, request: UndoRequest) -> Result<UndoReport> {
+    pub async fn undo(&self, key: &BackupKey, request: UndoRequest) -> Result<UndoReport> {
         undo(&self.session, key, request, &()).await
     }
 }
@@ -161,7 +161,7 @@ impl Client {
 #[proto::boxed]
 pub async fn undo(
     session: &Session,
-    key: &PointKey,
+    key: &BackupKey,
     request: UndoRequest,
     observer: &dyn UndoObserver,
 ) -> Result<UndoReport> {

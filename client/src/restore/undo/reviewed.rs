@@ -2,11 +2,11 @@
 
 use std::cell::RefCell;
 
-use point::restore::UndoAction;
+use backup::restore::UndoAction;
 use proto_types::Code;
 
 use super::{UndoObserver, UndoReport, UndoRequest, UndoTargetView, is_same_plan, undo};
-use crate::backup::PointKey;
+use crate::backup::BackupKey;
 use crate::restore::agent_reinstall::RepeatedArgs;
 use crate::{Error, Result, Session};
 
@@ -40,7 +40,7 @@ impl UndoSummary {
 #[proto::boxed]
 pub async fn summarize_undo(
     session: &Session,
-    key: &PointKey,
+    key: &BackupKey,
     request: UndoRequest,
     preview: Option<&UndoSummary>,
     key_args: &[String],

@@ -2,29 +2,29 @@
 
 use std::path::{Path, PathBuf};
 
-use point::OpenedPoint;
-use point::restore::{
+use backup::OpenedBackup;
+use backup::restore::{
     ConflictPolicy, CreatedIds, RestoreTarget, ServerUndo, TargetUndo, UndoInputs,
 };
-use point::source::KubeConnection;
-use point::text::escape;
+use backup::source::KubeConnection;
+use backup::text::escape;
 use proto_types::Code;
 
 use super::journal::{CREATED_FILE, Journal, JournalFile, JournalState, JournalTarget};
 use super::{UndoOptions, UndoRequest};
 use crate::backup::items::targets::{needs_context, plan_undo};
-use crate::backup::{PointKey, open_safety_file};
+use crate::backup::{BackupKey, open_safety_file};
 use crate::{Error, Result, Session};
 
 /// The decrypted files of a target that undo covers, and the settings for reversing it.
 pub(super) struct TargetFiles {
     pub(super) kind: String,
     /// The record, or the safety file of a target that has none.
-    pub(super) main: OpenedPoint,
+    pub(super) main: OpenedBackup,
     has_record: bool,
-    result: Option<OpenedPoint>,
-    written: Option<OpenedPoint>,
-    safety_file: Option<OpenedPoint>,
+    result: Option<OpenedBackup>,
+    written: Option<OpenedBackup>,
+    safety_file: Option<OpenedBackup>,
     safety_directory: PathBuf,
     created: CreatedIds,
     server: Option<Box<dyn RestoreTarget>>,
@@ -40,12 +40,12 @@ pub(super) fn missing_safety_file(path: &Path) -> String {
 
 impl TargetFiles {
     pub(super) async fn open(
-        (session, key): (&Session, &PointKey),
+        (session, key): (&Session, &BackupKey),
         (journal, target): (&Journal, &JournalTarget),
         request: &UndoRequest,
         options: &mut UndoOptions,
     ) -> Result<Self> {
-        let open = async |role: JournalFile| -> Result<OpenedPoint> {
+        let open = async |role: JournalFile| -> Result<OpenedBackup> {
             let path = role.path(&journal.directory, target.index);
             let opened = open_safety_file(session, &path, key).await;
             opened.map_err(|error| error.during("cannot read the undo journal"))

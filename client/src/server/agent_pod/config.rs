@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use ::agent::config::{Config, ConfigError};
 use ::agent::keys::identity_secret::{CA, CERTIFICATE, KEY, RECOVERY_KEY};
-use point::text::escape;
+use backup::text::escape;
 use proto::input_file::InputLimit;
 use proto_types::{Code, check_cluster_name};
 use serde::Deserialize;

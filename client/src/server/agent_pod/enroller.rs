@@ -16,8 +16,8 @@ use ::agent::keys::identity_secret::{
     CA, CERTIFICATE, ENROLLMENT, ENROLLMENT_KEY, IdentitySecret, KEY, NEXT_SIGNING_KEY,
     RECOVERY_KEY, SIGNING_KEY,
 };
+use backup::retry_log::RetryLog;
 use bundle::SigningKey;
-use point::retry_log::RetryLog;
 use proto::authority::PrivateKey;
 use proto::env::Env;
 use proto_types::{Code, SigningPublicKey};

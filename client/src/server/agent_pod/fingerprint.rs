@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
+use backup::text::escape::plain;
 use bundle::SigningKey;
-use point::text::escape::plain;
 use proto_types::{Code, KeyFingerprint};
 use serde_json::Value;
 use source_kubernetes::api::port_forward::is_dns_label;

@@ -11,7 +11,7 @@ mod record;
 use std::path::Path;
 
 use ::agent::keys::identity_secret::IdentitySecret;
-use point::text::escape;
+use backup::text::escape;
 use proto::env::Env;
 use proto_types::Code;
 use tokio_util::sync::CancellationToken;
@@ -48,7 +48,7 @@ pub async fn run(
     let record = record?;
     let path = directory.join(CONFIG);
     let text = pod.agent_toml(&record.cluster, &record.coordinators)?;
-    point::files::replace(&path, text.as_bytes())?;
+    backup::files::replace(&path, text.as_bytes())?;
     let config = ::agent::config::Config::load(&path)?;
 
     let stop = shutdown.child_token();
@@ -90,7 +90,7 @@ fn prepare_directory(directory: &Path) -> Result<()> {
         private::create(&marker, b"")?;
     }
     for name in ["tls", STATE] {
-        point::files::git_ignore::ignore(&directory.join(name))?;
+        backup::files::git_ignore::ignore(&directory.join(name))?;
         private::make_directory(&directory.join(name))?;
     }
     Ok(())

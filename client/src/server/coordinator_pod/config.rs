@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use point::text::escape;
+use backup::text::escape;
 use proto::input_file::InputLimit;
 use proto_types::{Code, check_advertised, check_cluster_name};
 

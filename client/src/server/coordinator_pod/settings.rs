@@ -73,7 +73,7 @@ fn read(path: &Path) -> Result<Table> {
     let text =
         InputLimit::CONFIG.read_text(path).map_err(|error| Error::io("read", path, &error))?;
     text.parse().map_err(|error| {
-        Error::new(Code::InvalidConfig, format!("{}: {error}", point::text::escape::path(path)))
+        Error::new(Code::InvalidConfig, format!("{}: {error}", backup::text::escape::path(path)))
     })
 }
 

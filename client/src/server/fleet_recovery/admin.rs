@@ -3,8 +3,8 @@
 
 use std::path::{Path, PathBuf};
 
+use backup::text::escape::{self, plain};
 use coordinator_snapshot::RestorableSnapshot;
-use point::text::escape::{self, plain};
 use proto::authority::{certificate_digest, certificates_of};
 use proto::identity::{Identity, Principal, Role};
 use proto::input_file::InputLimit;
@@ -39,7 +39,7 @@ fn read_certificates(path: &Path) -> Result<Vec<Vec<u8>>> {
 
 impl SavedLogin {
     pub(super) fn load(session: &Session) -> Result<Option<Self>> {
-        let directory = session.operator_dir()?;
+        let directory = session.user_dir()?;
         StagingDir::recover(&directory, config::FILE)?;
         let Some(config) = session.config_if_any()? else { return Ok(None) };
         let path = &config.tls.certificate;
@@ -78,7 +78,7 @@ pub(super) fn require_usable_directory(
     let remedy = format!("pass --user-dir with a new directory, and --ca-fingerprint {root}");
     let Some(login) = login else {
         // Do not create it yet, because it may be inside the coordinator's directory.
-        let directory = session.operator_dir()?;
+        let directory = session.user_dir()?;
         let staging = directory.exists().then(|| StagingDir::resume(&directory, config::FILE));
         let staging = staging.transpose();
         return staging.map(drop).map_err(|error| error.with_remedy(remedy));
@@ -94,7 +94,7 @@ pub(super) fn require_usable_directory(
             );
             Err(Error::new(Code::AlreadyExists, message).with_remedy(remedy))
         }
-        Principal::Operator { name, role: Role::Admin }
+        Principal::User { name, role: Role::Admin }
             if found.state.cluster_limit(name).is_none() =>
         {
             Ok(())
@@ -124,14 +124,14 @@ pub(super) async fn log_in(
     addresses: &TargetAddresses,
 ) -> Result<AdminLogin> {
     let session = first.session();
-    let directory = session.operator_dir()?;
+    let directory = session.user_dir()?;
     let is_kept = match session.config_if_any()? {
         Some(config) => is_accepted(config, addresses, session).await?,
         None => false,
     };
     if !is_kept {
         let token = invite_admin(first, seed, root, &addresses.first).await?;
-        enrollment::operator(&token, &directory, first.env()).await?;
+        enrollment::user(&token, &directory, first.env()).await?;
     }
     save_addresses(&directory, addresses)?;
     let client = connect(Config::load(&directory)?, addresses, session)?;

@@ -1,15 +1,15 @@
 //! Restores the agent keys of a rebuilt cluster while the recovery key is at hand.
 
+use backup::text::escape::plain;
 use coordinator_core::State;
-use point::text::escape::plain;
 use proto_types::Code;
 use source_kubernetes::KubeApi;
 
 use super::options::RecoveryOptions;
 use super::view::RecoveredAgentView;
 use crate::access::tokens::issuer::{EnrollTokenIssuer, EnrollTokenSpec};
-use crate::backup::PointKey;
-use crate::connection::operator_files::RECOVERY_PUB;
+use crate::backup::BackupKey;
+use crate::connection::user_files::RECOVERY_PUB;
 use crate::keyring::recovery::LoadedRecoveryKey;
 use crate::restore::agent_reinstall::{self, AgentInstaller, AgentTarget};
 use crate::shell::quoted;
@@ -73,7 +73,7 @@ impl AgentRecovery {
     async fn restore(&self, admin: &Client, key: LoadedRecoveryKey) -> Result<RecoveredAgentView> {
         let (public, connection) = (key.secret().public(), &self.target.connection);
         let keys =
-            admin.restore_agent_keys(&self.cluster, &PointKey::from(key), &self.target).await?;
+            admin.restore_agent_keys(&self.cluster, &BackupKey::from(key), &self.target).await?;
         if !keys.is_restored {
             let approve =
                 agent_reinstall::approve_command(&self.cluster, &keys.release, connection, &[]);
@@ -82,7 +82,7 @@ impl AgentRecovery {
                  with `{approve}`"
             ));
         }
-        let pinned = admin.session().operator_dir()?.join(RECOVERY_PUB);
+        let pinned = admin.session().user_dir()?.join(RECOVERY_PUB);
         let issuer =
             EnrollTokenIssuer::new(admin.clone(), Some((pinned.as_path(), public))).await?;
         let wanted = EnrollTokenSpec {

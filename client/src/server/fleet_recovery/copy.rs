@@ -1,8 +1,8 @@
 //! Copies an earlier state of a damaged bucket to an empty prefix, from which the fleet is then
 //! recovered. A recovery must claim its bucket, so it cannot use that state in place.
 
+use backup::text::escape::plain;
 use futures::{StreamExt, TryStreamExt, stream};
-use point::text::escape::plain;
 use proto::detail::BUCKET_URL;
 use proto_types::{ByteCount, Code, LogTime};
 use storage_bucket::{ListedObject, StoredVersion, bundle_objects, histories};

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
+use backup::text::escape::plain;
 use coordinator_core::{FLEET_RECORD_INTERVAL_MS, RecordName, claim_name};
-use point::text::escape::plain;
 use proto::fleet_client::{FleetClient, RetryPolicy};
 use proto_types::{Code, LogTime};
 

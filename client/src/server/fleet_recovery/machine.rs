@@ -4,9 +4,9 @@
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
+use backup::text::escape;
 use coordinator::config::{RECOVERING_FILE, SettingsFile, SharedFleetSettings};
 use coordinator_core::RecordedMember;
-use point::text::escape;
 use proto::atomic_file::write_atomically;
 use proto_types::{Code, FleetId, NodeId};
 use serde::{Deserialize, Serialize};

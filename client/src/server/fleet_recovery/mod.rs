@@ -129,7 +129,7 @@ pub async fn recover<T: RecoveryTarget>(
             has_waited: options.wait,
             user: admin.config().user()?.name,
             is_new_user: logged_in.is_new,
-            operator_dir: session.operator_dir()?,
+            operator_dir: session.user_dir()?,
             agent: None,
         };
         // The agent's token lists the coordinators, so it is created after they have joined.

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use point::source::KubeConnection;
+use backup::source::KubeConnection;
 use proto_types::LogTime;
 
 use crate::Result;

@@ -1,9 +1,9 @@
 //! Claims the bucket, merges its catalog into the lost fleet's state, and restores the result.
 
+use backup::text::escape::plain;
 use coordinator_core::{ACCESS_DIRECTORY, AccessRecord, AccessRecordName, AccessSubject};
 use coordinator_snapshot::{RestorableSnapshot, SnapshotCatalog};
 use futures::{StreamExt, TryStreamExt, stream};
-use point::text::escape::plain;
 use proto_types::Code;
 
 use super::liveness::{OTHER_RECOVERY, PlannedClaim};
@@ -53,7 +53,7 @@ pub(super) async fn run(
             if found.state_sha256 != source.found.state_sha256 {
                 return Err(Error::new(Code::Conflict, "the snapshot changed during the recovery"));
             }
-            if found.damage.as_ref().is_some_and(|damage| !damage.state_is_proved) {
+            if found.damage.as_ref().is_some_and(|damage| !damage.is_state_verified) {
                 left_out.push("a verified state, because the snapshot is truncated".to_owned());
             }
             let listed = SnapshotCatalog::decode(&found, objects)?;

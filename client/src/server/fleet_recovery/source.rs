@@ -6,12 +6,12 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use backup::text::escape::{self, plain};
 use coordinator_core::{
     CLAIMS_DIRECTORY, FLEET_RECORD_DIRECTORY, FleetRecord, FleetRecordName, PrincipalId,
     RecordedMember, State, newest_claim,
 };
 use coordinator_snapshot::RestorableSnapshot;
-use point::text::escape::{self, plain};
 use proto::authority::certificate_digest;
 use proto::ca_rotation::{CaHistory, resolve_trusted_roots};
 use proto::detail::BUCKET_URL;
@@ -240,11 +240,9 @@ impl RecoverySource {
     pub(super) fn plan(&self, agent: Option<(String, String)>) -> RecoveryPlan {
         let state = &self.found.state;
         let users = state.principals().filter_map(|(party, row)| match (party, row.role) {
-            (PrincipalId::Operator(_), _) if row.is_revoked() => None,
-            (PrincipalId::Operator(name), Some(role)) => {
-                Some(format!("{name} ({})", role.as_str()))
-            }
-            (PrincipalId::Operator(name), None) => Some(name.clone()),
+            (PrincipalId::User(_), _) if row.is_revoked() => None,
+            (PrincipalId::User(name), Some(role)) => Some(format!("{name} ({})", role.as_str())),
+            (PrincipalId::User(name), None) => Some(name.clone()),
             _ => None,
         });
         RecoveryPlan {

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use point::text::escape::plain;
+use backup::text::escape::plain;
 use proto_types::Code;
 use serde::Serialize;
 

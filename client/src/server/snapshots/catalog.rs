@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use backup::text::escape::plain;
 use bytes::Bytes;
 use coordinator_snapshot::{RecoveredCluster, RestorableSnapshot, SnapshotCatalog};
-use point::text::escape::plain;
 use proto::v1::restore_client::RestoreClient;
 use proto::{ApiError, v1};
 use proto_types::{BundleId, Code, LogIndex, Sequence, SignedHeader};

@@ -41,8 +41,8 @@ impl DamageView {
             damage.lost.iter().copied().filter(|id| is_lost(id)).collect();
         Some(Self {
             lost_bundles: lost.len() as u64,
-            lost_points: found.points_with(&lost),
-            state_is_proved: damage.state_is_proved,
+            lost_points: found.backups_with(&lost),
+            state_is_proved: damage.is_state_verified,
         })
     }
 
@@ -52,13 +52,13 @@ impl DamageView {
     }
 
     /// Summarizes the damage in one sentence.
-    pub(super) fn describe(&self, points: u64) -> String {
+    pub(super) fn describe(&self, backups: u64) -> String {
         let lost = self.lost_points.len() as u64;
-        let points = count(points, "backup");
+        let backups = count(backups, "backup");
         let mut text = match lost {
-            0 => format!("nothing was lost from its {points}"),
+            0 => format!("nothing was lost from its {backups}"),
             _ => format!(
-                "{lost} of its {points} cannot be fully restored: {}",
+                "{lost} of its {backups} cannot be fully restored: {}",
                 format_names(&self.lost_points)
             ),
         };
@@ -71,8 +71,8 @@ impl DamageView {
     }
 
     /// Converts the damage into the `PARTIAL` error that ends the command.
-    pub fn into_error(self, points: u64) -> Error {
-        Error::new(Code::Partial, format!("the snapshot was damaged: {}", self.describe(points)))
+    pub fn into_error(self, backups: u64) -> Error {
+        Error::new(Code::Partial, format!("the snapshot was damaged: {}", self.describe(backups)))
             .with_remedy(
                 "back up every cluster now; another copy of the snapshot, or an older one, may \
              contain the missing data",
@@ -81,11 +81,11 @@ impl DamageView {
 }
 
 /// Returns the `DAMAGED` error for a completed restore that left these backups without all bundles.
-pub(super) fn missing_bundles_error(points: &[String]) -> Error {
+pub(super) fn missing_bundles_error(backups: &[String]) -> Error {
     let message = format!(
         "the snapshot is restored, but bundles are missing, so {} cannot be restored: {}",
-        count(points.len() as u64, "backup"),
-        point::text::escape::plain(&format_names(points))
+        count(backups.len() as u64, "backup"),
+        backup::text::escape::plain(&format_names(backups))
     );
     Error::new(Code::Damaged, message).with_remedy(
         "run this command again with --bundles-from DIR, where DIR is an old coordinator's data \
@@ -94,9 +94,9 @@ pub(super) fn missing_bundles_error(points: &[String]) -> Error {
     )
 }
 
-fn format_names(points: &[String]) -> String {
-    let more = points.len().saturating_sub(NAMED_MAX);
-    let named = points[..points.len() - more].join(", ");
+fn format_names(backups: &[String]) -> String {
+    let more = backups.len().saturating_sub(NAMED_MAX);
+    let named = backups[..backups.len() - more].join(", ");
     if more == 0 { named } else { format!("{named} and {more} more") }
 }
 
@@ -125,9 +125,9 @@ fn diagnose(error: &SnapshotFileError, path: &Path) -> (Error, Option<Restorable
             "use another copy or an older snapshot: nothing can be restored from this file";
         return (refused.with_remedy(remedy), None);
     };
-    let points = usable.counts.points;
+    let backups = usable.counts.points;
     let whole = DamageView::new(&usable, |_| true)
-        .map(|damage| damage.describe(points))
+        .map(|damage| damage.describe(backups))
         .unwrap_or_default();
     let refused = refused.with_remedy(format!(
         "use another copy; if there is none, pass --partial to `strongroom fleet init \
@@ -145,7 +145,7 @@ pub async fn open(
     env: &Env,
     observer: &dyn Observer,
 ) -> Result<RestorableSnapshot> {
-    let (path, shown) = (path.to_owned(), point::text::escape::path(path).to_string());
+    let (path, shown) = (path.to_owned(), backup::text::escape::path(path).to_string());
     let opened = env.blocking("inspect a snapshot", move || match read(&path) {
         Ok(found) => Ok(RestorableSnapshot::from(found)),
         Err(error) => match diagnose(&error, &path) {

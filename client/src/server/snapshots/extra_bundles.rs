@@ -27,7 +27,7 @@ pub(super) async fn find_extra_bundles(
                 let entry = entry.map_err(|error| {
                     Error::new(
                         Code::LocalIo,
-                        format!("cannot read {}: {error}", point::text::escape::path(directory)),
+                        format!("cannot read {}: {error}", backup::text::escape::path(directory)),
                     )
                 })?;
                 let id = entry.file_name().to_str().and_then(|name| name.parse::<BundleId>().ok());

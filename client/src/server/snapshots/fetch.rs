@@ -7,8 +7,8 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use backup::files::durable;
 use coordinator::{NewestSnapshot, SnapshotRepository};
-use point::files::durable;
 use proto::ApiError;
 use proto::env::Env;
 use proto_types::{Code, LogTime};

@@ -18,11 +18,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use backup::files::durable;
 use coordinator_snapshot::{
     SnapshotFileError, SnapshotFileSummary, SnapshotInspection, SnapshotRowCounts,
     VerifiedSnapshot, VerifyingSnapshotWriter, reopen_from_disk,
 };
-use point::files::durable;
 use proto::env::Env;
 use proto::v1::fleet_client::FleetClient;
 use proto::v1::snapshot_part::Part;
@@ -316,7 +316,7 @@ impl Client {
                 Err(error) => break Err(error),
             };
             let error = match receive(options, &partial, stream, self).await {
-                Ok(proof) => break Ok(proof),
+                Ok(verification) => break Ok(verification),
                 Err(error) => error,
             };
             if !error.code().is_retryable() || retries == TRIES_MAX {
@@ -332,8 +332,8 @@ impl Client {
             self.fail_over();
             tokio::time::sleep(RETRY_DELAY).await;
         };
-        let proof = match saved {
-            Ok(proof) => proof,
+        let verification = match saved {
+            Ok(verification) => verification,
             Err(error) => {
                 // Remove the partial file, and report the original error.
                 let _ = std::fs::remove_file(&partial);
@@ -344,6 +344,6 @@ impl Client {
             let _ = std::fs::remove_file(&partial);
             return Err(Error::io("create", out, &error));
         }
-        Ok(SnapshotView::of(out, proof.bytes, proof.summary, retries))
+        Ok(SnapshotView::of(out, verification.bytes, verification.summary, retries))
     }
 }

@@ -26,7 +26,7 @@ pub(super) fn require_admin_stays_valid(
         return Err(Error::new(Code::PermissionDenied, message)
             .with_remedy("restore as an admin who enrolled with a token"));
     }
-    let Principal::Operator { name, .. } = &admin.identity().party else { return Ok(()) };
+    let Principal::User { name, .. } = &admin.identity().party else { return Ok(()) };
     if found.accepts_user_certificate(name, admin.certificate_metadata().generation) {
         return Ok(());
     }

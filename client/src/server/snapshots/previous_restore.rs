@@ -23,11 +23,11 @@ pub(super) async fn has_restored(client: &Client, found: &RestorableSnapshot) ->
     Ok(begun.is_some_and(|begun| begun.subject.text == state))
 }
 
-/// Returns the latest accepted `act` event before entry number `before`, or overall if `before`
+/// Returns the latest accepted `action` event before entry number `before`, or overall if `before`
 /// is 0.
-async fn newest(client: &Client, act: &str, before: u64) -> Result<Option<EntryView>> {
+async fn newest(client: &Client, action: &str, before: u64) -> Result<Option<EntryView>> {
     let request =
-        v1::ListActsRequest { act: act.to_owned(), before, ..v1::ListActsRequest::default() };
+        v1::ListActsRequest { act: action.to_owned(), before, ..v1::ListActsRequest::default() };
     let entries = client.audit_pages(request, EVENTS_MAX).await?;
     Ok(entries.into_iter().find(|entry| entry.code.is_none()))
 }

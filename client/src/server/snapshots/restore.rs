@@ -294,7 +294,7 @@ impl SnapshotRestorer<'_> {
 
     async fn send_file(&self, id: BundleId, path: &Path, bytes: u64) -> Result<()> {
         let (pieces, receiver) = mpsc::channel(PIECES_MAX);
-        let shown = point::text::escape::path(path).to_string();
+        let shown = backup::text::escape::path(path).to_string();
         let (source, env) = (path.to_owned(), self.client.env().clone());
         let reading = self.client.env().blocking("read a bundle", move || {
             let mut file = File::open(&source)?;

@@ -11,7 +11,7 @@ use super::merge::CatalogMerge;
 use crate::command::{Command, FindingHandle, RaiseFinding};
 use crate::finding_kinds::CATALOG_AHEAD;
 use crate::limits::FINDING_TEXT_BYTES_MAX;
-use crate::model::PointRow;
+use crate::model::BackupRow;
 use crate::state::State;
 
 #[derive(Debug, Clone, Copy)]
@@ -40,11 +40,11 @@ impl UnknownBackups {
     ) -> Option<Self> {
         let (merged, mut reports) = merge.apply(headers, true);
         let report = reports.pop().filter(|report| !report.added.is_empty())?;
-        let points = report.added.iter().filter_map(|number| merged.point(&cluster, *number));
-        let backups = points.map(|point| UnknownBackup {
-            sequence: point.signed_sequence(),
-            committed: point.committed,
-            order_time: order_time(point),
+        let backups = report.added.iter().filter_map(|number| merged.backup(&cluster, *number));
+        let backups = backups.map(|backup| UnknownBackup {
+            sequence: backup.signed_sequence(),
+            committed: backup.committed,
+            order_time: order_time(backup),
         });
         Some(Self { cluster, name: report.name, backups: backups.collect() })
     }
@@ -54,7 +54,7 @@ impl UnknownBackups {
         let cluster = state.cluster(&name.cluster)?;
         let is_ahead =
             name.generation >= state.fleet()?.generation && name.head > cluster.head.sequence;
-        let order_time = state.newest_point(&cluster.id).map_or(LogTime::ZERO, order_time);
+        let order_time = state.newest_backup(&cluster.id).map_or(LogTime::ZERO, order_time);
         let backup = UnknownBackup { sequence: name.head, committed: LogTime::ZERO, order_time };
         is_ahead.then(|| Self {
             cluster: cluster.id,
@@ -64,7 +64,7 @@ impl UnknownBackups {
     }
 
     /// Whether one of the backups is newer than `known`, and was committed by the time `until`.
-    pub fn has_newer(&self, known: Option<&PointRow>, until: LogTime) -> bool {
+    pub fn has_newer(&self, known: Option<&BackupRow>, until: LogTime) -> bool {
         let after = known.map_or(LogTime::ZERO, order_time);
         self.backups.iter().any(|backup| backup.order_time >= after && backup.committed <= until)
     }

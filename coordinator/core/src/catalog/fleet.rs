@@ -16,7 +16,7 @@ use super::{RecordExtent, RecordName};
 use crate::codec::{self, DecodeError};
 use crate::finding_kinds::{CATALOG_BEHIND, FLEET_RECORD_OUTDATED};
 use crate::model::{
-    AccessState, Cluster, ClusterHead, FindingScope, KeyManagementState, PointRow, PrincipalId,
+    AccessState, BackupRow, Cluster, ClusterHead, FindingScope, KeyManagementState, PrincipalId,
     SsoState, SsoUser,
 };
 use crate::state::State;
@@ -94,7 +94,7 @@ impl FleetRecord {
         let mut listed_backups = BTreeSet::new();
         for cluster in state.clusters() {
             if state.keys.lineages.get(&cluster.id).is_some_and(|row| !row.former.is_empty()) {
-                let earlier = state.points(&cluster.id).filter(|it| it.lineage < cluster.lineage);
+                let earlier = state.backups(&cluster.id).filter(|it| it.lineage < cluster.lineage);
                 listed_backups.extend(earlier.map(backup_digest));
             }
         }
@@ -187,7 +187,7 @@ impl FleetRecord {
                 None => !recorded.is_revoked(),
             };
             match party {
-                PrincipalId::Operator(name) if !is_kept => {
+                PrincipalId::User(name) if !is_kept => {
                     missing.push(format!("a revocation of user {name}"));
                 }
                 PrincipalId::Agent(id) if !is_kept => {
@@ -226,8 +226,8 @@ impl FleetRecord {
 
     /// Returns whether the fleet had this backup, if a replaced signing key signed it. Such a key may
     /// be stolen, so its signature alone proves nothing.
-    pub fn lists_backup(&self, point: &PointRow) -> bool {
-        self.listed_backups.contains(&backup_digest(point))
+    pub fn lists_backup(&self, backup: &BackupRow) -> bool {
+        self.listed_backups.contains(&backup_digest(backup))
     }
 
     /// Returns the bytes to sign.
@@ -288,7 +288,7 @@ impl FleetRecord {
 }
 
 fn sso_resets(state: &State, party: &PrincipalId) -> u32 {
-    let PrincipalId::Operator(name) = party else { return 0 };
+    let PrincipalId::User(name) = party else { return 0 };
     state.sso_user(name).map_or(0, |user| user.resets)
 }
 
@@ -338,11 +338,11 @@ fn without_backups(state: &State) -> State {
 }
 
 /// Identifies a backup, also after a recovery has renumbered it.
-fn backup_digest(point: &PointRow) -> [u8; 32] {
+fn backup_digest(backup: &BackupRow) -> [u8; 32] {
     let mut hash = Sha256::new();
-    hash.update(point.cluster.as_bytes());
-    hash.update(point.signed_sequence().get().to_le_bytes());
-    hash.update(point.manifest.as_bytes());
+    hash.update(backup.cluster.as_bytes());
+    hash.update(backup.signed_sequence().get().to_le_bytes());
+    hash.update(backup.manifest.as_bytes());
     hash.finalize()
 }
 

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use proto_types::{BundleId, ClusterId, LogIndex, LogTime, Sequence};
 
-use crate::model::PointRow;
+use crate::model::BackupRow;
 use crate::state::State;
 
 /// Identifies a backup by fields that its cluster signed, regardless of its current number.
@@ -21,24 +21,24 @@ pub(super) struct BackupIdentity {
 }
 
 impl BackupIdentity {
-    pub(super) fn of(point: &PointRow) -> Self {
-        let statement = point.statement.map(|_| (point.signed_sequence(), point.taken));
-        Self { manifest: point.manifest, statement }
+    pub(super) fn of(backup: &BackupRow) -> Self {
+        let statement = backup.statement.map(|_| (backup.signed_sequence(), backup.taken));
+        Self { manifest: backup.manifest, statement }
     }
 }
 
 /// The time by which backups of different histories are compared. The agent's clock is a lower
 /// bound, because coordinators that start from old disks may stamp commits with their old log time.
-pub(super) fn order_time(point: &PointRow) -> LogTime {
-    point.committed.max(point.taken)
+pub(super) fn order_time(backup: &BackupRow) -> LogTime {
+    backup.committed.max(backup.taken)
 }
 
 /// Whether the backups cannot all belong to one history. Pruned backups leave no conflict.
-pub(super) fn is_forked<'a>(points: impl Iterator<Item = &'a PointRow>) -> bool {
+pub(super) fn is_forked<'a>(backups: impl Iterator<Item = &'a BackupRow>) -> bool {
     let (mut by_number, mut numbers) = (BTreeMap::new(), BTreeMap::new());
-    for point in points {
-        let (identity, number) = (BackupIdentity::of(point), point.sequence);
-        let other = by_number.insert(number, point);
+    for backup in backups {
+        let (identity, number) = (BackupIdentity::of(backup), backup.sequence);
+        let other = by_number.insert(number, backup);
         if other.is_some_and(|other| BackupIdentity::of(other) != identity)
             || numbers.insert(identity, number).is_some_and(|other| other != number)
         {
@@ -50,47 +50,48 @@ pub(super) fn is_forked<'a>(points: impl Iterator<Item = &'a PointRow>) -> bool 
 }
 
 /// Whether `state`, which lists all backups of the cluster, has pruned one with this number.
-pub(super) fn has_pruned(state: &State, point: &PointRow) -> bool {
-    let next = state.points(&point.cluster).find(|next| next.sequence >= point.sequence);
-    next.is_some_and(|next| next.parent >= point.sequence)
+pub(super) fn has_pruned(state: &State, backup: &BackupRow) -> bool {
+    let next = state.backups(&backup.cluster).find(|next| next.sequence >= backup.sequence);
+    next.is_some_and(|next| next.parent >= backup.sequence)
 }
 
 /// Merges the backups of several histories into one, oldest first. `sources` are the states that
 /// list them, the most trusted first.
 pub(super) fn interleave<'a>(
-    mut points: Vec<PointRow>,
+    mut backups: Vec<BackupRow>,
     cluster: &ClusterId,
     sources: impl Iterator<Item = &'a State>,
-) -> Vec<PointRow> {
+) -> Vec<BackupRow> {
     let mut times = BTreeMap::new();
     for source in sources {
         // A clock that was ahead for a while must not reorder the backups within a history.
         let mut time = LogTime::from_millis(u64::MAX);
-        for point in source.points(cluster).rev() {
-            time = time.min(order_time(point));
-            times.entry(BackupIdentity::of(point)).or_insert(time);
+        for backup in source.backups(cluster).rev() {
+            time = time.min(order_time(backup));
+            times.entry(BackupIdentity::of(backup)).or_insert(time);
         }
     }
-    points.sort_by_key(|point| (times.get(&BackupIdentity::of(point)).copied(), point.sequence));
-    let numbers = increasing_numbers(points.iter().map(|point| point.sequence.get()).collect());
-    let mut merged: Vec<PointRow> = Vec::with_capacity(points.len());
-    for (mut point, number) in points.into_iter().zip(numbers) {
-        if number != point.sequence.get() {
-            point.original_sequence = Some(point.signed_sequence());
-            point.sequence = Sequence::new(number);
+    backups
+        .sort_by_key(|backup| (times.get(&BackupIdentity::of(backup)).copied(), backup.sequence));
+    let numbers = increasing_numbers(backups.iter().map(|backup| backup.sequence.get()).collect());
+    let mut merged: Vec<BackupRow> = Vec::with_capacity(backups.len());
+    for (mut backup, number) in backups.into_iter().zip(numbers) {
+        if number != backup.sequence.get() {
+            backup.original_sequence = Some(backup.signed_sequence());
+            backup.sequence = Sequence::new(number);
         }
         // Retention, `--at` and listings rely on these fields to follow the sequence numbers.
         if let Some(before) = merged.last() {
-            point.parent = point.parent.max(before.sequence);
-            if point.committed < before.committed {
-                point.committed = point.taken.max(before.committed);
+            backup.parent = backup.parent.max(before.sequence);
+            if backup.committed < before.committed {
+                backup.committed = backup.taken.max(before.committed);
             }
-            if point.commit_position() <= before.commit_position() {
+            if backup.commit_position() <= before.commit_position() {
                 let index = LogIndex::new(before.index.get().saturating_add(1));
-                (point.generation, point.index) = (before.generation, index);
+                (backup.generation, backup.index) = (before.generation, index);
             }
         }
-        merged.push(point);
+        merged.push(backup);
     }
     merged
 }

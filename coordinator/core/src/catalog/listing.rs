@@ -12,7 +12,7 @@ use proto_types::{ClusterId, FleetId, LogIndex, Sequence};
 use super::fleet::FleetRecord;
 use super::merge::{BucketInventory, CatalogMerge, RecoveredCluster};
 use super::{CatalogRecord, RecordExtent, RecordName};
-use crate::model::{Cluster, ClusterHead, PointRow};
+use crate::model::{BackupRow, Cluster, ClusterHead};
 use crate::state::State;
 
 /// The clusters and backups that a bucket has.
@@ -78,7 +78,7 @@ impl CatalogListing {
 
     /// Returns the backups that a record lists, but whose manifest is gone. Below feature level 9,
     /// retention deletes objects before the catalog is rewritten.
-    pub fn removed(&self, cluster: ClusterId) -> impl Iterator<Item = &PointRow> {
+    pub fn removed(&self, cluster: ClusterId) -> impl Iterator<Item = &BackupRow> {
         self.reports.get(&cluster).into_iter().flat_map(|report| &report.pruned)
     }
 
@@ -95,16 +95,16 @@ impl CatalogListing {
 
     /// Returns an unlisted backup between backup `after`, which is 0 for none, and the next listed one.
     pub fn unlisted_after(&self, cluster: ClusterId, after: Sequence) -> Option<Sequence> {
-        let next = self.state.points(&cluster).find(|point| point.sequence > after);
+        let next = self.state.backups(&cluster).find(|backup| backup.sequence > after);
         let (_, first) = *self.unlisted.iter().find(|(id, it)| *id == cluster && *it > after)?;
         next.is_none_or(|next| first < next.sequence).then_some(first)
     }
 
     /// Returns a damaged record that may list the successor of backup `after`, which is 0 for none.
     pub fn damaged_after(&self, cluster: ClusterId, after: Sequence) -> Option<RecordName> {
-        let next = self.state.points(&cluster).find(|point| point.sequence > after);
+        let next = self.state.backups(&cluster).find(|backup| backup.sequence > after);
         self.damaged.iter().copied().find(|name| {
-            let is_in_gap = |next: &PointRow| {
+            let is_in_gap = |next: &BackupRow| {
                 next.parent > after
                     && (name.extent == RecordExtent::Full || name.head < next.sequence)
             };

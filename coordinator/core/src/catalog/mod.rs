@@ -21,7 +21,7 @@ use proto_types::{BundleId, ClusterId, LogIndex, Sequence, Sha256};
 
 use crate::codec;
 use crate::codec::DecodeError;
-use crate::model::{BundleRow, FindingScope, PointRow, PrincipalId};
+use crate::model::{BackupRow, BundleRow, FindingScope, PrincipalId};
 use crate::state::State;
 
 const RECORD_TYPE_NAME: &str = "catalog record";
@@ -105,8 +105,8 @@ impl CatalogRecord {
             ..State::default()
         };
         let count = if extent == RecordExtent::Full { usize::MAX } else { 1 };
-        for point in state.points(id).rev().take(count) {
-            part.insert_point(point.clone(), &state.bundles);
+        for backup in state.backups(id).rev().take(count) {
+            part.insert_backup(backup.clone(), &state.bundles);
         }
         let agent = PrincipalId::Agent(*id);
         part.principals
@@ -173,20 +173,20 @@ impl State {
 
     /// Adds a backup and counts its references. Bundles that are new to this state are taken from
     /// `rows`.
-    fn insert_point(&mut self, point: PointRow, rows: &OrdMap<BundleId, Arc<BundleRow>>) {
-        for id in &point.needs {
-            let new_row = || Arc::new(BundleRow { points: 0, ..BundleRow::clone(&rows[id]) });
-            Arc::make_mut(self.bundles.entry(*id).or_insert_with(new_row)).points += 1;
+    fn insert_backup(&mut self, backup: BackupRow, rows: &OrdMap<BundleId, Arc<BundleRow>>) {
+        for id in &backup.needs {
+            let new_row = || Arc::new(BundleRow { backups: 0, ..BundleRow::clone(&rows[id]) });
+            Arc::make_mut(self.bundles.entry(*id).or_insert_with(new_row)).backups += 1;
         }
-        self.points.insert((point.cluster, point.sequence), Arc::new(point));
+        self.backups.insert((backup.cluster, backup.sequence), Arc::new(backup));
     }
 
     /// Drops the references of a backup that was replaced, and the bundles that only it needed.
-    fn release_bundles_of(&mut self, point: &PointRow) {
-        for id in &point.needs {
+    fn release_bundles_of(&mut self, backup: &BackupRow) {
+        for id in &backup.needs {
             let row = self.bundle_mut(id).expect("every needed bundle has a row");
-            row.points -= 1;
-            if row.points == 0 {
+            row.backups -= 1;
+            if row.backups == 0 {
                 self.bundles.remove(id);
             }
         }

@@ -36,7 +36,7 @@ wire_messages! {
     }
 
     message WireRecordEvent for RecordEvent {
-        string act = 1;
+        string action = 1;
         message<WireSubject> subject = 2;
         string refusal = 3;
         uint64 count = 4;
@@ -75,7 +75,7 @@ wire_structs! {
     message WirePendingRefusals {
         // The sender of the most recent rejection.
         message<WireSender> sender = 1;
-        string act = 2;
+        string action = 2;
         string code = 3;
         uint64 since = 4;
         uint64 count = 5;
@@ -85,7 +85,7 @@ wire_structs! {
 
 wire_kinds! {
     Actor as WireActor in "audit log";
-    1 => Operator { name: name, role: role },
+    1 => User { name: name, role: role },
     2 => Agent { 0: id },
     3 => Coordinator { 0: node },
     4 => Token { 0: id },
@@ -137,12 +137,12 @@ wire_value!(
 );
 
 impl WireEntry<AuditRefusalKey, WirePendingRefusals> for PendingRefusals {
-    fn to_entry(&self, (actor, act, code): &AuditRefusalKey) -> WirePendingRefusals {
+    fn to_entry(&self, (actor, action, code): &AuditRefusalKey) -> WirePendingRefusals {
         let sender =
             AuditSender { actor: actor.clone(), certificate: self.certificate, via: self.via };
         WirePendingRefusals {
             sender: sender.to_wire(),
-            act: act.clone(),
+            action: action.clone(),
             code: code.clone(),
             since: self.since.to_wire(),
             count: self.count,
@@ -159,7 +159,7 @@ impl WireEntry<AuditRefusalKey, WirePendingRefusals> for PendingRefusals {
         let (since, subject) =
             (at("since").decode(wire.since)?, at("subject").decode(wire.subject)?);
         let row = Self { since, count: wire.count, certificate, via, subject };
-        Ok(((actor, wire.act, wire.code), row))
+        Ok(((actor, wire.action, wire.code), row))
     }
 }
 

@@ -161,7 +161,7 @@ wire_messages! {
         uint64 bytes = 3;
     }
 
-    message WireRedeemEnrollToken for RedeemEnrolToken {
+    message WireRedeemEnrollToken for RedeemEnrollToken {
         bytes token = 1;
         bytes key = 2;
         string name = 3;
@@ -176,7 +176,7 @@ wire_messages! {
         bool approve = 2;
     }
 
-    message WireHold for HoldPoint {
+    message WireHold for HoldBackup {
         bytes cluster = 1;
         uint64 sequence = 2;
         uint64 until = 3;

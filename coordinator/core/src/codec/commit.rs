@@ -1,11 +1,11 @@
 //! Encodes backup commits and the bundles that they add.
 
 use super::tasks::WireCommitOrigin;
-use crate::command::{AddedBundle, ChangedContent, CommitContent, CommitPoint};
-use crate::model::{DroppedBundles, Proof, ProofState};
+use crate::command::{AddedBundle, ChangedContent, CommitBackup, CommitContent};
+use crate::model::{Completeness, DroppedBundles, SourceStatus};
 
 wire_messages! {
-    message WireCommitPoint for CommitPoint {
+    message WireCommitBackup for CommitBackup {
         bytes cluster = 1;
         uint64 epoch = 2;
         bytes lease = 3;
@@ -13,7 +13,7 @@ wire_messages! {
         bytes parent_manifest = 5;
         uint64 taken = 6;
         oneof<WireContent> content = (7, 8);
-        list<WireProof> proofs = 9;
+        list<WireSourceStatus> source_statuses = 9;
         uint64 items = 10;
         uint64 logical_bytes = 11;
         message<WireCommitOrigin> origin = 12;
@@ -69,7 +69,7 @@ wire_value!(
 );
 
 wire_structs! {
-    message WireProof {
+    message WireSourceStatus {
         string source = 1;
         // 1 complete, 2 incomplete, 3 failed.
         uint32 state = 2;
@@ -78,22 +78,22 @@ wire_structs! {
 }
 
 wire_value!(
-    Proof as WireProof,
-    |proof| {
-        let (state, reason) = match &proof.state {
-            ProofState::Proved => (1, String::new()),
-            ProofState::Unproved { reason } => (2, reason.clone()),
-            ProofState::Failed { reason } => (3, reason.clone()),
+    SourceStatus as WireSourceStatus,
+    |status| {
+        let (state, reason) = match &status.state {
+            Completeness::Complete => (1, String::new()),
+            Completeness::Incomplete { reason } => (2, reason.clone()),
+            Completeness::Failed { reason } => (3, reason.clone()),
         };
-        WireProof { source: proof.source.clone(), state, reason }
+        WireSourceStatus { source: status.source.clone(), state, reason }
     },
     |at, wire| {
         let state = match wire.state {
-            1 if wire.reason.is_empty() => ProofState::Proved,
-            2 => ProofState::Unproved { reason: wire.reason },
-            3 => ProofState::Failed { reason: wire.reason },
+            1 if wire.reason.is_empty() => Completeness::Complete,
+            2 => Completeness::Incomplete { reason: wire.reason },
+            3 => Completeness::Failed { reason: wire.reason },
             _ => return Err(at.invalid()),
         };
-        Ok(Proof { source: wire.source, state })
+        Ok(SourceStatus { source: wire.source, state })
     }
 );

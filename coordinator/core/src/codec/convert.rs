@@ -12,8 +12,8 @@ use proto_types::{
 use super::DecodeError;
 use crate::command::UploadEnd;
 use crate::model::{
-    AgentInstanceId, BundleLocation, BundlePrefix, NodeState, NotificationType, OperatorRole,
-    ReadPurpose, TaskKind, TaskRunState,
+    AgentInstanceId, BundleLocation, BundlePrefix, NodeState, NotificationType, ReadPurpose,
+    TaskKind, TaskRunState, UserRole,
 };
 
 /// A value that is stored as the protobuf value `W`.
@@ -135,7 +135,7 @@ enums! {
     NotificationType { FindingOpened = 1 FindingChanged = 2 FindingCleared = 3 ClusterUnprotected = 4 ClusterProtected = 5 ClusterDeleted = 6 }
     NodeState { Admitted = 1 Removed = 2 }
     BundleLocation { Disks = 1 Bucket = 2 }
-    OperatorRole { Viewer = 1 Operator = 2 Admin = 3 }
+    UserRole { Viewer = 1 Operator = 2 Admin = 3 }
 }
 
 /// Implements [`WireValue`] for fixed-length IDs. An optional ID is stored as empty bytes if it is

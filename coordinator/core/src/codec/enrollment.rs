@@ -6,7 +6,7 @@ use proto_types::ClusterId;
 use super::DecodeError;
 use super::convert::{FieldLocation, WireEntry, WireValue};
 use crate::command::{
-    CreateEnrolToken, DecideEnrolment, RecordCertificate, RevokeEnrollToken, RevokeParty,
+    CreateEnrollToken, DecideEnrollment, RecordCertificate, RevokeEnrollToken, RevokeParty,
 };
 use crate::model::{
     EnrollGrant, EnrollToken, EnrollmentRecord, JoinToken, JoinTokenRedemption, PendingEnrollment,
@@ -14,7 +14,7 @@ use crate::model::{
 };
 
 wire_messages! {
-    message WireCreateEnrollToken for CreateEnrolToken {
+    message WireCreateEnrollToken for CreateEnrollToken {
         bytes token = 1;
         message<WireGrant> grant = 2;
         uint32 count = 3;
@@ -31,7 +31,7 @@ wire_messages! {
         uint64 ends = 3;
     }
 
-    message WireDecideEnrollment for DecideEnrolment {
+    message WireDecideEnrollment for DecideEnrollment {
         bytes cluster = 1;
         bool approve = 2;
     }
@@ -107,14 +107,14 @@ wire_kinds! {
     PrincipalId as WirePrincipal in "principal";
     1 => Coordinator { 0: node },
     2 => Agent { 0: cluster },
-    3 => Operator { 0: name },
+    3 => User { 0: name },
     _ => invalid,
 }
 
 wire_kinds! {
     EnrollGrant as WireGrant in "enrollment token";
     1 => Cluster { cluster: cluster, name: name, labels: labels, again: again },
-    2 => Operator { name: name, role: role, again: again },
+    2 => User { name: name, role: role, again: again },
     3 => Clusters { labels: labels } if auto_approve == false,
     4 => Clusters { labels: labels } if auto_approve == true,
     _ => invalid,

@@ -77,7 +77,7 @@ macro_rules! wire_oneof {
 /// Generates a prost struct (see [`wire_structs`]) and both conversions for each message:
 ///
 /// ```text
-/// message WireHold for HoldPoint {
+/// message WireHold for HoldBackup {
 ///     bytes cluster = 1;
 ///     uint64 sequence = 2;
 ///     uint64 until = 3;

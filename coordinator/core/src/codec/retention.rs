@@ -7,7 +7,7 @@ use super::DecodeError;
 use super::commands::WireHold;
 use super::convert::{FieldLocation, WireEntry, WireValue};
 use crate::command::{
-    HoldPoint, RemovePoints, RequestChange, SetChangeDelay, SetLabels, SetPolicies,
+    HoldBackup, RemoveBackups, RequestChange, SetChangeDelay, SetLabels, SetPolicies,
 };
 use crate::model::{
     ActivePolicies, ChangeDelay, Hold, PendingChange, PendingChangeRow, PolicySelector,
@@ -43,7 +43,7 @@ wire_messages! {
         repeated<string> remove = 3;
     }
 
-    message WireRemovePoints for RemovePoints {
+    message WireRemoveBackups for RemoveBackups {
         bytes cluster = 1;
         repeated<uint64> runs = 2;
         repeated<uint64> verified = 3;
@@ -114,7 +114,7 @@ wire_structs! {
     }
 
     message WireHoldRow {
-        message<WireHold> point = 1;
+        message<WireHold> backup = 1;
         string by = 2;
         uint64 since = 3;
     }
@@ -225,8 +225,8 @@ wire_value!(
 
 impl WireEntry<(ClusterId, Sequence), WireHoldRow> for Hold {
     fn to_entry(&self, &(cluster, sequence): &(ClusterId, Sequence)) -> WireHoldRow {
-        let point = HoldPoint { cluster, sequence, until: self.until }.to_wire();
-        WireHoldRow { point, by: self.by.clone(), since: self.since.to_wire() }
+        let backup = HoldBackup { cluster, sequence, until: self.until }.to_wire();
+        WireHoldRow { backup, by: self.by.clone(), since: self.since.to_wire() }
     }
 
     fn from_entry(
@@ -234,7 +234,7 @@ impl WireEntry<(ClusterId, Sequence), WireHoldRow> for Hold {
         wire: WireHoldRow,
     ) -> Result<((ClusterId, Sequence), Self), DecodeError> {
         let at = FieldLocation("hold row", "point");
-        let HoldPoint { cluster, sequence, until } = at.decode(wire.point)?;
+        let HoldBackup { cluster, sequence, until } = at.decode(wire.backup)?;
         Ok(((cluster, sequence), Self { until, by: wire.by, since: at.decode(wire.since)? }))
     }
 }

@@ -142,7 +142,7 @@ pub(crate) fn principal_subject(party: &PrincipalId) -> AuditSubject {
     match party {
         PrincipalId::Coordinator(node) => AuditSubject::node(*node),
         PrincipalId::Agent(cluster) => AuditSubject::cluster(*cluster),
-        PrincipalId::Operator(name) => AuditSubject::text(&format!("operator {name}")),
+        PrincipalId::User(name) => AuditSubject::text(&format!("operator {name}")),
     }
 }
 
@@ -155,7 +155,7 @@ pub(crate) fn token_label(hash: &[u8; 32]) -> String {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecordEvent {
     /// The stable action name, consisting of lowercase letters and hyphens.
-    pub act: String,
+    pub action: String,
     pub subject: AuditSubject,
     /// The error code, or empty if the action was accepted.
     pub refusal: String,

@@ -2,12 +2,12 @@
 
 use proto_types::{BundleId, ClusterId, Epoch, LeaseId, LogIndex, LogTime, NodeId, Sequence};
 
-use crate::model::{BundlePrefix, DroppedBundles, Proof, ProofState};
+use crate::model::{BundlePrefix, Completeness, DroppedBundles, SourceStatus};
 
-/// See [`crate::Command::CommitPoint`]. Repeating the head's commit returns the same outcome. The repeat
+/// See [`crate::Command::CommitBackup`]. Repeating the head's commit returns the same outcome. The repeat
 /// may omit the added bundles.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CommitPoint {
+pub struct CommitBackup {
     /// The agent's cluster.
     pub cluster: ClusterId,
     /// The agent's epoch.
@@ -23,7 +23,7 @@ pub struct CommitPoint {
     pub taken: LogTime,
     pub content: CommitContent,
     /// The backup status, with one entry per source.
-    pub proofs: Vec<Proof>,
+    pub source_statuses: Vec<SourceStatus>,
     /// Number of restorable items in the whole backup.
     pub items: u64,
     /// Total plaintext size of the items.
@@ -43,7 +43,7 @@ pub struct CommitOrigin {
     pub skipped_sources: Vec<String>,
 }
 
-impl CommitPoint {
+impl CommitBackup {
     /// Returns whether all added bundles are inline, so that no prior upload is needed.
     pub fn has_inline_bundles(&self) -> bool {
         match &self.content {
@@ -94,12 +94,14 @@ impl CommitPoint {
             }
             bytes += BundlePrefix::LEN * content.dropped.prefixes().len();
         }
-        for proof in &self.proofs {
-            let reason = match &proof.state {
-                ProofState::Proved => 0,
-                ProofState::Unproved { reason } | ProofState::Failed { reason } => reason.len(),
+        for status in &self.source_statuses {
+            let reason = match &status.state {
+                Completeness::Complete => 0,
+                Completeness::Incomplete { reason } | Completeness::Failed { reason } => {
+                    reason.len()
+                }
             };
-            bytes += 12 + proof.source.len() + reason;
+            bytes += 12 + status.source.len() + reason;
         }
         bytes as u64
     }
@@ -111,7 +113,7 @@ pub enum CommitContent {
     /// The backup has a new manifest.
     Changed(ChangedContent),
     /// The backup is identical to its parent. The signature covers the
-    /// [`proto_types::PointStatement`] of this commit, with the head's manifest and key bundle.
+    /// [`proto_types::BackupStatement`] of this commit, with the head's manifest and key bundle.
     Unchanged {
         /// Ed25519 signature by the cluster's signing key.
         signature: [u8; 64],

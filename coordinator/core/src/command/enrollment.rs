@@ -4,9 +4,9 @@ use proto_types::{ClusterId, LogTime, SigningPublicKey};
 
 use crate::model::{EnrollGrant, PrincipalId};
 
-/// See [`crate::Command::CreateEnrolToken`]. Idempotent until the token is used.
+/// See [`crate::Command::CreateEnrollToken`]. Idempotent until the token is used.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CreateEnrolToken {
+pub struct CreateEnrollToken {
     /// SHA-256 hash of the token's secret. Coordinators never store the secret.
     pub token: [u8; 32],
     pub grant: EnrollGrant,
@@ -16,9 +16,9 @@ pub struct CreateEnrolToken {
     pub ttl_ms: u64,
 }
 
-/// See [`crate::Command::RedeemEnrolToken`]. Idempotent for the same token and key.
+/// See [`crate::Command::RedeemEnrollToken`]. Idempotent for the same token and key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RedeemEnrolToken {
+pub struct RedeemEnrollToken {
     /// SHA-256 of the token's secret.
     pub token: [u8; 32],
     /// SHA-256 hash of the public key to certify. The sender has proved possession of the key.
@@ -60,9 +60,9 @@ pub struct RevokeParty {
     pub party: PrincipalId,
 }
 
-/// See [`crate::Command::DecideEnrolment`].
+/// See [`crate::Command::DecideEnrollment`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct DecideEnrolment {
+pub struct DecideEnrollment {
     /// The cluster ID of the pending enrollment.
     pub cluster: ClusterId,
     /// `true` to register the cluster, `false` to reject it.

@@ -7,10 +7,10 @@ use proto_types::{ClusterId, LogTime, Sequence};
 
 use crate::model::{Labels, RetentionPolicies, SequenceRange};
 
-/// See [`crate::Command::HoldPoint`]. If an equal or longer hold exists, its expiry time is
+/// See [`crate::Command::HoldBackup`]. If an equal or longer hold exists, its expiry time is
 /// returned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct HoldPoint {
+pub struct HoldBackup {
     pub cluster: ClusterId,
     /// The backup's sequence number.
     pub sequence: Sequence,
@@ -45,10 +45,10 @@ impl SetLabels {
     }
 }
 
-/// See [`crate::Command::RemovePoints`]. Backups that are already gone or that a rule keeps are
+/// See [`crate::Command::RemoveBackups`]. Backups that are already gone or that a rule keeps are
 /// skipped.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RemovePoints {
+pub struct RemoveBackups {
     pub cluster: ClusterId,
     /// The backups to prune.
     pub runs: Vec<SequenceRange>,

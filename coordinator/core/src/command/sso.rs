@@ -1,6 +1,6 @@
 //! Commands for users who log in through the OIDC provider.
 
-use crate::model::{ClusterLimit, OperatorRole, SsoLoginRecord};
+use crate::model::{ClusterLimit, SsoLoginRecord, UserRole};
 
 /// See [`crate::Command::SsoLogin`]. The proposer has verified the ID token. Idempotent for the same
 /// token and key.
@@ -11,7 +11,7 @@ pub struct SsoLogin {
     /// The user's email address or user name at the provider.
     pub identity: String,
     /// The role of the user's group.
-    pub role: OperatorRole,
+    pub role: UserRole,
     /// The cluster limit of the user's group.
     pub limit: Option<ClusterLimit>,
     pub login: SsoLoginRecord,

@@ -155,8 +155,8 @@ commands! {
     }
 
     /// Commits a backup.
-    CommitPoint(Box<CommitPoint>) {
-        wire: message commit::WireCommitPoint = 22,
+    CommitBackup(Box<CommitBackup>) {
+        wire: message commit::WireCommitBackup = 22,
         name: "commit_point",
         level: match command.origin {
             Some(_) => MANAGEMENT_LEVEL,
@@ -545,7 +545,7 @@ commands! {
     }
 
     /// Creates an enrollment token for agents or a user.
-    CreateEnrolToken(Box<CreateEnrolToken>) {
+    CreateEnrollToken(Box<CreateEnrollToken>) {
         wire: message enrollment::WireCreateEnrollToken = 63,
         name: "create_enrol_token",
         level: if command.grant.is_auto_approved() {
@@ -557,7 +557,7 @@ commands! {
         subject: {
             let text = match &command.grant {
                 EnrollGrant::Cluster { name, .. } => format!("cluster {name}"),
-                EnrollGrant::Operator { name, role, .. } => format!("{} {name}", role.as_str()),
+                EnrollGrant::User { name, role, .. } => format!("{} {name}", role.as_str()),
                 EnrollGrant::Clusters { auto_approve: true, .. } => {
                     format!("{} clusters, approved automatically", command.count)
                 }
@@ -568,7 +568,7 @@ commands! {
     }
 
     /// Enrolls the token's holder, or queues the enrollment for approval.
-    RedeemEnrolToken(Box<RedeemEnrolToken>) {
+    RedeemEnrollToken(Box<RedeemEnrollToken>) {
         wire: message commands::WireRedeemEnrollToken = 64,
         name: "redeem_enrol_token",
         level: Level::new(2),
@@ -576,7 +576,7 @@ commands! {
         subject: {
             let cluster = match outcome {
                 Outcome::Enrolled { cluster, .. } => *cluster,
-                Outcome::EnrolmentPending { cluster } => Some(*cluster),
+                Outcome::EnrollmentPending { cluster } => Some(*cluster),
                 _ => None,
             };
             cluster_subject(cluster).with_text(&token_label(&command.token))
@@ -632,7 +632,7 @@ commands! {
     }
 
     /// Approves or rejects a pending agent enrollment.
-    DecideEnrolment(DecideEnrolment) {
+    DecideEnrollment(DecideEnrollment) {
         wire: message enrollment::WireDecideEnrollment = 67,
         name: "decide_enrolment",
         level: Level::new(2),
@@ -687,7 +687,7 @@ commands! {
     }
 
     /// Protects a backup from deletion until a date.
-    HoldPoint(HoldPoint) {
+    HoldBackup(HoldBackup) {
         wire: message commands::WireHold = 110,
         name: "hold_point",
         level: Level::new(3),
@@ -734,8 +734,8 @@ commands! {
     }
 
     /// Prunes backups that no policy or hold keeps. Proposed by the leader.
-    RemovePoints(RemovePoints) {
-        wire: message retention::WireRemovePoints = 122,
+    RemoveBackups(RemoveBackups) {
+        wire: message retention::WireRemoveBackups = 122,
         name: "remove_points",
         level: if command.verified.is_empty() { RETENTION_LEVEL } else { PROTECTION_LEVEL },
         audit: always("remove-points"),

@@ -81,8 +81,10 @@ pub(crate) fn record_event(
         text.len() <= max && text.bytes().all(is_letter)
     };
     let subject = &command.subject.text;
-    let valid = !command.act.is_empty()
-        && is_word(&command.act, AUDIT_ACTION_BYTES_MAX, |b| b.is_ascii_lowercase() || b == b'-')
+    let valid = !command.action.is_empty()
+        && is_word(&command.action, AUDIT_ACTION_BYTES_MAX, |b| {
+            b.is_ascii_lowercase() || b == b'-'
+        })
         && is_word(&command.refusal, AUDIT_CODE_BYTES_MAX, |b| b.is_ascii_uppercase() || b == b'_')
         && subject.len() <= AUDIT_TEXT_BYTES_MAX
         && !subject.chars().any(char::is_control)
@@ -92,7 +94,7 @@ pub(crate) fn record_event(
         sender.filter(|_| valid).ok_or(Refusal::InvalidField { field: Field::AuditEvent })?;
     let draft = AuditEntryDraft {
         sender: sender.clone(),
-        action: command.act.clone(),
+        action: command.action.clone(),
         subject: command.subject.clone(),
     };
     if command.refusal.is_empty() {

@@ -26,7 +26,7 @@ pub(super) fn before_clearing(state: &mut State, key: &FindingKey, is_by_user: b
     let (kind, held) = (key.kind.as_str(), state.held_by(key, finding).into_iter().max());
     let before = state.backup_coverage(cluster);
     let mut coverage = before.clone().into_owned();
-    if let Some(last_good) = held.and_then(|sequence| state.point(&id, sequence))
+    if let Some(last_good) = held.and_then(|sequence| state.backup(&id, sequence))
         && EMPTIED_FINDINGS.contains(&kind)
     {
         let duration_ms = now.millis_since(last_good.committed);

@@ -128,7 +128,7 @@ pub(crate) fn clear(
     sender: Option<&AuditSender>,
     ClearFinding { key }: &ClearFinding,
 ) -> Outcome {
-    let is_by_user = sender.is_some_and(|sender| matches!(sender.actor, Actor::Operator { .. }));
+    let is_by_user = sender.is_some_and(|sender| matches!(sender.actor, Actor::User { .. }));
     // Without a loss ID, a user clears every loss of this kind and subject.
     let last = FindingKey {
         loss: if is_by_user && key.loss == 0 { u64::MAX } else { key.loss },

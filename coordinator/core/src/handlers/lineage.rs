@@ -16,7 +16,7 @@ use crate::command::{ApproveLineage, BeginLineage, FindingHandle, LogContext};
 use crate::finding_kinds::KEY_LINEAGE_UNAPPROVED;
 use crate::levels::{APPROVED_LINEAGE_LEVEL, LINEAGE_HOLD_LEVEL};
 use crate::model::{
-    Field, KeysProblem, Lineage, Outcome, Proof, ProofState, Refusal, Voters, keys_refused,
+    Completeness, Field, KeysProblem, Lineage, Outcome, Refusal, SourceStatus, Voters, keys_refused,
 };
 use crate::state::State;
 use crate::state::preconditions::{require_cluster, require_epoch, require_fleet};
@@ -102,13 +102,13 @@ pub(super) fn begin(
 /// Holds the newest backup and the last good one (B6). Whatever destroyed the key may have damaged
 /// the data too, and the agent can no longer compare it with earlier backups.
 fn hold_previous_lineage(state: &mut State, context: &mut ApplyContext<'_>, id: ClusterId) {
-    let Some(newest) = state.newest_point(&id) else { return };
+    let Some(newest) = state.newest_backup(&id) else { return };
     // A lineage also begins when the coordinators have lost the newest key bundle. Only the agent
     // can tell whether it has lost its key too.
     if state.absent_of(newest) > 0 {
         return;
     }
-    let held = [Some(newest), state.newest_proved_point(&id)];
+    let held = [Some(newest), state.newest_complete_backup(&id)];
     let message = format!(
         "the agent lost the cluster key and started a new lineage after backup {}, which is held",
         newest.sequence
@@ -117,7 +117,7 @@ fn hold_previous_lineage(state: &mut State, context: &mut ApplyContext<'_>, id: 
                   the recovery key. Then run `strongroom finding clear`";
     let mut finding =
         FindingHandle::of_cluster(&KEY_LINEAGE_BEGUN, id).raise(message).with_remedy(remedy);
-    finding.held = held.into_iter().flatten().map(|point| point.sequence).collect();
+    finding.held = held.into_iter().flatten().map(|backup| backup.sequence).collect();
     finding.held = findings::held_after(state, &finding);
     findings::raise_internal(state, context, finding);
 }
@@ -182,21 +182,25 @@ fn raise(
 const REMEDY: &str = "compare the fingerprint with what `strongroom agent keys` prints on the cluster, \
                       then `strongroom cluster approve-lineage`; if nobody lost a key, revoke the agent";
 
-/// Returns `proofs`, marked incomplete if the cluster's signing key is waiting for approval.
-pub(crate) fn proofs(state: &State, cluster: &ClusterId, proofs: Vec<Proof>) -> Vec<Proof> {
+/// Returns `source_statuses`, marked incomplete if the cluster's signing key is waiting for approval.
+pub(crate) fn source_statuses(
+    state: &State,
+    cluster: &ClusterId,
+    source_statuses: Vec<SourceStatus>,
+) -> Vec<SourceStatus> {
     if state.lineage_of(cluster).is_none_or(|row| row.unapproved.is_none()) {
-        return proofs;
+        return source_statuses;
     }
-    unapproved_proofs(proofs)
+    unapproved_source_statuses(source_statuses)
 }
 
 /// Marks every complete source as incomplete, because its signing key is not approved.
-pub(crate) fn unapproved_proofs(proofs: Vec<Proof>) -> Vec<Proof> {
-    let unapproved = |mut proof: Proof| {
-        if proof.state == ProofState::Proved {
-            proof.state = ProofState::Unproved { reason: UNAPPROVED_REASON.to_owned() };
+pub(crate) fn unapproved_source_statuses(source_statuses: Vec<SourceStatus>) -> Vec<SourceStatus> {
+    let unapproved = |mut status: SourceStatus| {
+        if status.state == Completeness::Complete {
+            status.state = Completeness::Incomplete { reason: UNAPPROVED_REASON.to_owned() };
         }
-        proof
+        status
     };
-    proofs.into_iter().map(unapproved).collect()
+    source_statuses.into_iter().map(unapproved).collect()
 }

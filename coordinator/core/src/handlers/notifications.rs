@@ -13,7 +13,7 @@ use proto_types::{ClusterId, LogTime, Severity};
 
 use super::context::ApplyContext;
 use crate::command::{ObservedVerdict, RecordDelivery, RecordVerdicts, SetReceivers};
-use crate::finding_kinds::{ACT_WAITS, RESTORED};
+use crate::finding_kinds::{CHANGE_PENDING, RESTORED};
 use crate::levels::LOSS_LEVEL;
 use crate::limits::{
     FINDING_KIND_BYTES_MAX, FINDING_TEXT_BYTES_MAX, NOTIFICATION_EVENTS_MAX,
@@ -203,7 +203,7 @@ fn is_urgent_loss(key: &FindingKey, finding: &Finding) -> bool {
 fn has_news(key: &FindingKey, old: &Finding, new: &Finding) -> bool {
     match old.loss.as_ref().zip(new.loss.as_ref()) {
         Some((before, now)) => new.severity != Severity::Info && now.items > before.items,
-        None if key.kind == ACT_WAITS.name => old.message != new.message,
+        None if key.kind == CHANGE_PENDING.name => old.message != new.message,
         None => new.held.len() > old.held.len() && new.severity != Severity::Info,
     }
 }

@@ -8,12 +8,12 @@ use proto_types::{LogIndex, LogTime};
 use super::context::ApplyContext;
 use super::findings;
 use crate::command::FindingHandle;
-use crate::finding_kinds::ACT_WAITS;
+use crate::finding_kinds::CHANGE_PENDING;
 use crate::levels::TIME_CORRECTION_LEVEL;
 use crate::limits::{PENDING_CHANGES_MAX, WITHDRAWN_MAX};
 use crate::model::{
-    Actor, AuditSender, FindingScope, Limit, OperatorRole, PendingChange, PendingChangeRow,
-    Refusal, RetentionPlan, check_limit,
+    Actor, AuditSender, FindingScope, Limit, PendingChange, PendingChangeRow, Refusal,
+    RetentionPlan, UserRole, check_limit,
 };
 use crate::state::State;
 
@@ -25,7 +25,7 @@ impl PendingChange {
             }
             Self::ShortenDelay { .. } | Self::SetPolicies { .. } => FindingScope::Fleet,
         };
-        FindingHandle::new(&ACT_WAITS, scope, change_id)
+        FindingHandle::new(&CHANGE_PENDING, scope, change_id)
     }
 
     const fn description(&self) -> &'static str {
@@ -41,7 +41,7 @@ impl PendingChange {
 /// Returns the sender's name, or a rejection if the sender is not an admin.
 pub(crate) fn require_admin(sender: Option<&AuditSender>) -> Result<&str, Refusal> {
     match sender.map(|sender| &sender.actor) {
-        Some(Actor::Operator { name, role: OperatorRole::Admin }) => Ok(name),
+        Some(Actor::User { name, role: UserRole::Admin }) => Ok(name),
         _ => Err(Refusal::SecondAdminNeeded),
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use imbl::{OrdMap, Vector};
 use proto_types::{ClusterId, FleetId, Level, LogIndex, LogTime, NodeId, Sequence, Sha256};
 
-use super::access::enrollment::OperatorRole;
+use super::access::enrollment::UserRole;
 use crate::limits::{AUDIT_SEGMENT_ENTRIES, AUDIT_TEXT_BYTES_MAX};
 
 /// The key by which rejections are aggregated: actor, action and error code.
@@ -18,11 +18,11 @@ const ENTRY_LABEL: &[u8] = b"strongroom audit entry v1\0";
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Actor {
     /// A user, identified by a client certificate.
-    Operator {
+    User {
         /// The name in the certificate.
         name: String,
         /// The role in the certificate.
-        role: OperatorRole,
+        role: UserRole,
     },
     /// The agent of a cluster.
     Agent(ClusterId),
@@ -38,7 +38,7 @@ impl Actor {
     /// Returns the stable identifier of the actor's kind.
     pub const fn kind(&self) -> &'static str {
         match self {
-            Self::Operator { .. } => "operator",
+            Self::User { .. } => "operator",
             Self::Agent(_) => "agent",
             Self::Coordinator(_) => "coordinator",
             Self::Token(_) => "token",
@@ -49,7 +49,7 @@ impl Actor {
     /// Returns the name or ID that identifies the actor within its kind.
     pub fn name(&self) -> String {
         match self {
-            Self::Operator { name, .. } => name.clone(),
+            Self::User { name, .. } => name.clone(),
             Self::Agent(cluster) => cluster.to_string(),
             Self::Coordinator(node) | Self::Console(node) => node.to_string(),
             Self::Token(hash) => hex::encode(hash),

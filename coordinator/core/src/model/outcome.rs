@@ -218,7 +218,7 @@ pub enum Outcome {
         dek: u64,
     },
     /// The enrollment token was created.
-    EnrolTokenCreated {
+    EnrollTokenCreated {
         /// The cluster ID, if the token is for a single cluster.
         cluster: Option<ClusterId>,
         /// Log time at which the token expires.
@@ -232,7 +232,7 @@ pub enum Outcome {
         generation: u32,
     },
     /// The agent is waiting for approval.
-    EnrolmentPending {
+    EnrollmentPending {
         /// The cluster's ID once it is approved.
         cluster: ClusterId,
     },
@@ -249,7 +249,7 @@ pub enum Outcome {
         was_known: bool,
     },
     /// The pending enrollment was approved or rejected.
-    EnrolmentDecided { approved: bool },
+    EnrollmentDecided { approved: bool },
     /// The change is pending.
     ChangeRequested {
         /// The change's ID, which is the log index of its request.
@@ -278,7 +278,7 @@ pub enum Outcome {
     /// The receivers, verdicts or deliveries of notifications are recorded.
     NotificationsRecorded,
     /// The backup is held.
-    PointHeld {
+    BackupHeld {
         /// The hold's expiry time, which may be later than requested.
         until: LogTime,
     },
@@ -290,7 +290,7 @@ pub enum Outcome {
         withdrawn: Option<LogIndex>,
     },
     /// Backups were pruned.
-    PointsRemoved { removed: u64 },
+    BackupsRemoved { removed: u64 },
     /// The access log entry, personal key or key package is stored.
     AccessRecorded { is_changed: bool },
     /// The user's cluster limit is set or removed.
@@ -330,7 +330,7 @@ pub enum Event {
     /// returns `false`.
     LeaseEnded { lease: LeaseId, cluster: ClusterId, end: LeaseEnd },
     /// A backup was committed.
-    PointCommitted {
+    BackupCommitted {
         cluster: ClusterId,
         sequence: Sequence,
         manifest: BundleId,

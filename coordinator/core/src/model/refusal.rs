@@ -63,7 +63,7 @@ pub enum Refusal {
         "cluster {cluster} has no backup {sequence}: run {} to see its backups",
         Code::LIST_BACKUPS
     )]
-    PointUnknown { cluster: ClusterId, sequence: Sequence },
+    BackupUnknown { cluster: ClusterId, sequence: Sequence },
     /// Another agent is active (E1), or this agent never acquired an epoch.
     #[error(
         "this agent can no longer commit backups of cluster {cluster}: another agent is active \
@@ -133,7 +133,7 @@ pub enum Refusal {
         "cannot commit the first backup of cluster {cluster}: the agent marked it as unchanged, \
          but there is no earlier backup. The agent must send a full backup"
     )]
-    FirstPointUnchanged { cluster: ClusterId },
+    FirstBackupUnchanged { cluster: ClusterId },
     /// The signature of an unchanged backup is invalid (K3).
     #[error(
         "cannot commit backup {sequence} of cluster {cluster}: the agent marked it as unchanged, \
@@ -317,7 +317,7 @@ pub enum Refusal {
     /// The token is unknown, expired, used up or withdrawn. The error deliberately does not say
     /// which.
     #[error("the token is not valid: ask an admin for a new one")]
-    EnrolTokenRefused,
+    EnrollTokenRefused,
     #[error(
         "cluster {cluster} is registered with a different signing key: enroll with the directory \
          that contains its keys, or recover them with `strongroom key recover`"
@@ -407,7 +407,7 @@ impl Refusal {
             Self::FleetMissing => Code::Unavailable,
             Self::FleetExists { .. } => Code::WrongFleet,
             Self::InvalidField { .. }
-            | Self::FirstPointUnchanged { .. }
+            | Self::FirstBackupUnchanged { .. }
             | Self::LeaseRequired
             | Self::BundleRepeated { .. }
             | Self::DroppedUnknown { .. }
@@ -420,7 +420,7 @@ impl Refusal {
             | Self::KubeSystemUidTaken { .. }
             | Self::LeaseExists { .. } => Code::AlreadyExists,
             Self::ClusterUnknown { .. } => Code::ClusterNotFound,
-            Self::PointUnknown { .. } => Code::PointNotFound,
+            Self::BackupUnknown { .. } => Code::PointNotFound,
             Self::StaleEpoch { .. } => Code::StaleEpoch,
             Self::StaleHead { .. } => Code::StaleHead,
             Self::ParentManifestDiffers { .. } => Code::StaleHead,
@@ -452,7 +452,7 @@ impl Refusal {
             Self::LevelTooLow { .. } => Code::LevelTooLow,
             Self::TimeFrozen => Code::TimeFrozen,
             Self::KeysRefused { problem } => problem.code(),
-            Self::EnrolTokenRefused => Code::PermissionDenied,
+            Self::EnrollTokenRefused => Code::PermissionDenied,
             Self::SigningKeyDiffers { .. } => Code::WrongKey,
             Self::AccessRefused { problem } => problem.code(),
             Self::CertificateVoid | Self::EnrollmentUnknown => Code::Unauthenticated,
@@ -526,7 +526,7 @@ words! {
         RequestNumber = 7, "request number", "numbers start at 1", InvalidArgument;
         Sequence = 8, "backup sequence number", "numbers start at 1", InvalidArgument;
         /// The per-source status list of a backup.
-        Proofs = 9, "list of source statuses", "list each source once, with a name of 1 to 32 lower-case letters, digits and hyphens, and a reason of at most 200 bytes", InvalidArgument;
+        SourceStatuses = 9, "list of source statuses", "list each source once, with a name of 1 to 32 lower-case letters, digits and hyphens, and a reason of at most 200 bytes", InvalidArgument;
         /// The holders of a bundle, or the bundles in a holder report.
         Holders = 10, "list of replicas", "list each coordinator or bundle once, as either present or absent", InvalidArgument;
         FindingKind = 11, "finding kind", "use 1 to 64 lower-case letters, digits and hyphens", InvalidArgument;
@@ -548,9 +548,9 @@ words! {
         AuditEvent = 48, "audit event", "set the actor, an action of lower-case letters and hyphens, and an error code if the request was refused", InvalidArgument;
         KeyOrder = 59, "key rotation request", "select the cluster key or the data key, and refer only to requests that exist", InvalidArgument;
         Share = 60, "share number, threshold or total", "send the values that the share contains", InvalidArgument;
-        EnrolTtl = 49, "token TTL", "use a duration from one second to 92 days", InvalidArgument;
-        OperatorName = 50, "user name", "use 1 to 63 lower-case letters, digits and hyphens", InvalidArgument;
-        EnrolCount = 51, "number of agents for the token", "use 1 to 10000, or 1 if the token is for a named cluster or user", InvalidArgument;
+        EnrollTtl = 49, "token TTL", "use a duration from one second to 92 days", InvalidArgument;
+        UserName = 50, "user name", "use 1 to 63 lower-case letters, digits and hyphens", InvalidArgument;
+        EnrollCount = 51, "number of agents for the token", "use 1 to 10000, or 1 if the token is for a named cluster or user", InvalidArgument;
         ChangeDelay = 52, "delay for pending changes", "use at most 92 days, and at least one day if `pending delay --floor` is set; a shorter delay than the current one must be requested as a pending change", InvalidArgument;
         HoldUntil = 110, "hold expiry", "use a time within the next ten years", InvalidArgument;
         AgentVersion = 123, "agent version", "use 1 to 64 printable ASCII characters", InvalidArgument;
@@ -583,7 +583,7 @@ words! {
         Added = 5, "the number of bundles the commit adds", "use fewer, larger bundles", TooLarge;
         Dropped = 6, "the number of bundles the commit drops", "drop the rest with the next backup", TooLarge;
         CommitBytes = 7, "the size of the commit in bytes", "drop fewer bundles at once", TooLarge;
-        Proofs = 8, "the number of sources in the backup", "use fewer sources", TooLarge;
+        SourceStatuses = 8, "the number of sources in the backup", "use fewer sources", TooLarge;
         Holders = 9, "the number of replicas of a bundle", "list only voters", TooLarge;
         RecordedHolders = 10, "the number of bundles in one report", "send several reports", TooLarge;
         Expired = 11, "the number of IDs in one expiry command", "send several commands", TooLarge;
@@ -595,7 +595,7 @@ words! {
         /// The total size of a commit's inline bundles.
         Inline = 70, "the size of the commit's inline bundles in bytes", "upload them first", TooLarge;
         JoinTokens = 40, "the number of join tokens", "wait until some expire", LimitReached;
-        EnrolTokens = 49, "the number of enrollment tokens", "wait until some expire", LimitReached;
+        EnrollTokens = 49, "the number of enrollment tokens", "wait until some expire", LimitReached;
         /// Pending enrollments.
         Waiting = 50, "the number of agents waiting for approval", "approve or reject some first", LimitReached;
         /// Pending changes.

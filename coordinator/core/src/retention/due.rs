@@ -2,10 +2,10 @@
 
 use proto_types::{LogTime, Sequence};
 
-use crate::command::RemovePoints;
+use crate::command::RemoveBackups;
 use crate::levels::PROTECTION_LEVEL;
-use crate::limits::{REMOVED_POINTS_MAX, REMOVED_RUNS_MAX};
-use crate::model::{Cluster, PointRow, RetentionPlan, SequenceRange};
+use crate::limits::{REMOVED_BACKUPS_MAX, REMOVED_RUNS_MAX};
+use crate::model::{BackupRow, Cluster, RetentionPlan, SequenceRange};
 use crate::state::State;
 
 /// Batches pruning, because each prune entry evaluates all backups of its cluster. While new
@@ -25,12 +25,12 @@ impl State {
         cluster: &Cluster,
         now: LogTime,
         grace_ms: u64,
-    ) -> Option<RemovePoints> {
+    ) -> Option<RemoveBackups> {
         if RetentionPlan::of(self.policies(), &cluster.labels) == RetentionPlan::Everything {
             return None;
         }
-        let is_old = |point: &&PointRow| now.millis_since(point.committed) >= grace_ms;
-        let settled = self.points(&cluster.id).rev().find(is_old)?;
+        let is_old = |backup: &&BackupRow| now.millis_since(backup.committed) >= grace_ms;
+        let settled = self.backups(&cluster.id).rev().find(is_old)?;
         let below = settled.sequence;
         // An agent that reconnects gets the same grace period to renew its holds.
         let is_let_go = |number: &Sequence| {
@@ -38,9 +38,9 @@ impl State {
         };
         let verdicts = self.verdicts(cluster, now);
         let going =
-            verdicts.prunable_points().map(|point| point.sequence).take_while(|n| *n < below);
-        let going: Vec<Sequence> = going.filter(is_let_go).take(REMOVED_POINTS_MAX).collect();
-        let worth = (verdicts.points.len() / EVALUATED_PER_PRUNED).min(REMOVED_POINTS_MAX);
+            verdicts.prunable_backups().map(|backup| backup.sequence).take_while(|n| *n < below);
+        let going: Vec<Sequence> = going.filter(is_let_go).take(REMOVED_BACKUPS_MAX).collect();
+        let worth = (verdicts.backups.len() / EVALUATED_PER_PRUNED).min(REMOVED_BACKUPS_MAX);
         if below != cluster.head.sequence && going.len() < worth {
             return None;
         }
@@ -48,6 +48,6 @@ impl State {
         runs.truncate(REMOVED_RUNS_MAX);
         let verified =
             if self.level >= PROTECTION_LEVEL { verdicts.to_verify() } else { Vec::new() };
-        (!runs.is_empty()).then_some(RemovePoints { cluster: cluster.id, runs, verified })
+        (!runs.is_empty()).then_some(RemoveBackups { cluster: cluster.id, runs, verified })
     }
 }

@@ -8,34 +8,34 @@ use proto_types::LogTime;
 use super::rules::{BackupGrade, KeepReason};
 use super::verdicts::RetentionVerdicts;
 use crate::model::{
-    CalendarPeriod, PointRow, PolicyTimeZone, ReadPurpose, RetentionPlan, RetentionRule,
+    BackupRow, CalendarPeriod, PolicyTimeZone, ReadPurpose, RetentionPlan, RetentionRule,
     RetentionRuleSet,
 };
 
 impl<'a> RetentionVerdicts<'a> {
     /// Returns all backups, oldest first, with whether each is kept and the explanations.
-    pub fn explanations(&self) -> Vec<(&'a PointRow, bool, Vec<String>)> {
+    pub fn explanations(&self) -> Vec<(&'a BackupRow, bool, Vec<String>)> {
         let utc = PolicyTimeZone::of(&jiff::tz::TimeZone::UTC);
         let (keep, zone) = match self.plan {
             RetentionPlan::Everything => (RetentionRuleSet::default(), &utc),
             RetentionPlan::Rules(keep, zone) => (keep, zone),
         };
         let mut chosen = BTreeMap::new();
-        for (point, reasons) in self.all() {
+        for (backup, reasons) in self.all() {
             for rule in RetentionRule::CALENDAR
                 .into_iter()
                 .filter(|r| reasons.contains(&KeepReason::Rule(*r)))
             {
-                chosen.insert((rule, zone.period(rule, point.committed)), point);
+                chosen.insert((rule, zone.period(rule, backup.committed)), backup);
             }
         }
         let explainer = VerdictExplainer { keep, zone, chosen };
-        let explained = self.all().map(|(point, reasons)| match reasons {
-            [] => (point, false, vec![explainer.explain_pruned(point)]),
+        let explained = self.all().map(|(backup, reasons)| match reasons {
+            [] => (backup, false, vec![explainer.explain_pruned(backup)]),
             _ => (
-                point,
+                backup,
                 true,
-                reasons.iter().map(|reason| explainer.explain_kept(point, *reason)).collect(),
+                reasons.iter().map(|reason| explainer.explain_kept(backup, *reason)).collect(),
             ),
         });
         explained.collect()
@@ -46,14 +46,14 @@ struct VerdictExplainer<'a> {
     keep: RetentionRuleSet,
     zone: &'a PolicyTimeZone,
     /// The backup that each rule selects for each period.
-    chosen: BTreeMap<(RetentionRule, CalendarPeriod), &'a PointRow>,
+    chosen: BTreeMap<(RetentionRule, CalendarPeriod), &'a BackupRow>,
 }
 
 impl VerdictExplainer<'_> {
-    fn explain_kept(&self, point: &PointRow, reason: KeepReason<'_>) -> String {
+    fn explain_kept(&self, backup: &BackupRow, reason: KeepReason<'_>) -> String {
         match reason {
             KeepReason::Newest => "newest backup".to_owned(),
-            KeepReason::LastProved(source) => format!("last complete backup of {source}"),
+            KeepReason::LastComplete(source) => format!("last complete backup of {source}"),
             KeepReason::LastWhole => "last backup with every source complete".to_owned(),
             KeepReason::Rule(RetentionRule::Last) => {
                 format!("one of the last {}", self.keep.get(RetentionRule::Last))
@@ -65,10 +65,10 @@ impl VerdictExplainer<'_> {
                 )
             }
             KeepReason::Rule(rule) => {
-                let period = self.period(rule, point.committed);
-                match BackupGrade::of(&point.proofs) {
-                    BackupGrade::Proved => format!("newest complete backup of {period}"),
-                    BackupGrade::Unproved | BackupGrade::Failed => {
+                let period = self.period(rule, backup.committed);
+                match BackupGrade::of(&backup.source_statuses) {
+                    BackupGrade::Complete => format!("newest complete backup of {period}"),
+                    BackupGrade::Incomplete | BackupGrade::Failed => {
                         format!("best backup of {period}, which has no complete backup")
                     }
                 }
@@ -99,9 +99,9 @@ impl VerdictExplainer<'_> {
         }
     }
 
-    fn explain_pruned(&self, point: &PointRow) -> String {
+    fn explain_pruned(&self, backup: &BackupRow) -> String {
         let rival = RetentionRule::CALENDAR.into_iter().find_map(|rule| {
-            Some((rule, self.chosen.get(&(rule, self.zone.period(rule, point.committed)))?))
+            Some((rule, self.chosen.get(&(rule, self.zone.period(rule, backup.committed)))?))
         });
         let Some((rule, rival)) = rival else {
             return format!("too old for every rule ({})", self.keep);
@@ -115,10 +115,10 @@ impl VerdictExplainer<'_> {
             RetentionRule::Monthly => ("%-d %B %H:%M", "in the same month"),
             RetentionRule::Yearly => ("%-d %B %H:%M", "in the same year"),
         };
-        let better = match BackupGrade::of(&rival.proofs) {
-            _ if rival.sequence > point.sequence => "is newer",
-            BackupGrade::Proved => "is complete",
-            BackupGrade::Unproved | BackupGrade::Failed => "has no failed source",
+        let better = match BackupGrade::of(&rival.source_statuses) {
+            _ if rival.sequence > backup.sequence => "is newer",
+            BackupGrade::Complete => "is complete",
+            BackupGrade::Incomplete | BackupGrade::Failed => "has no failed source",
         };
         format!(
             "{} (backup {}) {better} {period}",

@@ -8,15 +8,15 @@ use proto_types::count;
 use crate::command::{FindingHandle, RaiseFinding};
 use crate::finding_kinds::CLUSTER_MASS_DELETION;
 use crate::levels::PROTECTION_LEVEL;
-use crate::model::{Cluster, PointRow};
+use crate::model::{BackupRow, Cluster};
 use crate::state::State;
 
 /// How long the largest backup is kept after a cluster shrinks. Changing this, or the thresholds in
 /// [`has_shrunk`], changes the results of `apply` and needs a new feature level.
 const SHRINK_WINDOW_MS: u64 = 30 * 24 * 60 * 60 * 1000;
 
-fn size(point: &PointRow) -> u64 {
-    if point.is_empty() { 0 } else { point.items }
+fn size(backup: &BackupRow) -> u64 {
+    if backup.is_empty() { 0 } else { backup.items }
 }
 
 /// Whether everything is gone, or at least a tenth and three items.
@@ -31,36 +31,36 @@ fn is_mass_deletion(before: u64, now: u64) -> bool {
 
 impl State {
     /// The largest recent backup, if the newest one is considerably smaller.
-    pub(super) fn last_before_shrinking(&self, cluster: &Cluster) -> Option<&PointRow> {
+    pub(super) fn last_before_shrinking(&self, cluster: &Cluster) -> Option<&BackupRow> {
         if self.level < PROTECTION_LEVEL {
             return None;
         }
         let newest_first = || {
-            self.points(&cluster.id).rev().take_while(|point| point.sequence >= cluster.baseline)
+            self.backups(&cluster.id).rev().take_while(|backup| backup.sequence >= cluster.baseline)
         };
         let newest = newest_first().next()?;
         // Empty backups do not move the window, and neither does a pause before the newest one.
-        let window_end = newest_first().skip(1).find(|point| !point.is_empty())?.committed;
+        let window_end = newest_first().skip(1).find(|backup| !backup.is_empty())?.committed;
         let recent = newest_first()
-            .take_while(|point| window_end.millis_since(point.committed) <= SHRINK_WINDOW_MS);
+            .take_while(|backup| window_end.millis_since(backup.committed) <= SHRINK_WINDOW_MS);
         let largest = recent.reduce(|a, b| if size(b) > size(a) { b } else { a })?;
         has_shrunk(size(largest), size(newest)).then_some(largest)
     }
 
     /// The finding to raise when a cluster has lost most of its items and its agent is too old to
     /// detect that reliably, together with the first backup that shows the loss.
-    pub fn mass_deletion(&self, cluster: &Cluster) -> Option<(RaiseFinding, &PointRow)> {
+    pub fn mass_deletion(&self, cluster: &Cluster) -> Option<(RaiseFinding, &BackupRow)> {
         if cluster.agent_detects_loss() {
             return None;
         }
         let (largest, newest) =
-            (self.last_before_shrinking(cluster)?, self.newest_point(&cluster.id)?);
-        let is_loss = |point: &&PointRow| is_mass_deletion(size(largest), size(point));
-        let newest_first = || self.points(&cluster.id).rev();
+            (self.last_before_shrinking(cluster)?, self.newest_backup(&cluster.id)?);
+        let is_loss = |backup: &&BackupRow| is_mass_deletion(size(largest), size(backup));
+        let newest_first = || self.backups(&cluster.id).rev();
         let first_loss = newest_first().take_while(is_loss).last()?;
-        let last_good = newest_first().find(|point| !is_loss(point))?;
-        let is_held = |point: &PointRow| {
-            self.finding_holds(&cluster.id).any(|(sequence, ..)| sequence == point.sequence)
+        let last_good = newest_first().find(|backup| !is_loss(backup))?;
+        let is_held = |backup: &BackupRow| {
+            self.finding_holds(&cluster.id).any(|(sequence, ..)| sequence == backup.sequence)
         };
         let topic = FindingHandle::of_cluster(&CLUSTER_MASS_DELETION, cluster.id);
         if topic.open_finding(self).is_some() || (is_held(largest) && is_held(last_good)) {

@@ -8,7 +8,8 @@ use std::collections::BTreeSet;
 use proto_types::LogTime;
 
 use crate::model::{
-    PointRow, PolicyTimeZone, Proof, ProofState, ReadPurpose, RetentionRule, RetentionRuleSet,
+    BackupRow, Completeness, PolicyTimeZone, ReadPurpose, RetentionRule, RetentionRuleSet,
+    SourceStatus,
 };
 
 /// The properties of a backup that the rules evaluate.
@@ -17,14 +18,18 @@ pub struct RetentionCandidate<'a> {
     /// Log time of the commit.
     pub committed: LogTime,
     /// The status of each source.
-    pub proofs: &'a [Proof],
+    pub source_statuses: &'a [SourceStatus],
     /// Whether a task or a policy's schedule asked for the backup.
     pub is_requested: bool,
 }
 
-impl<'a> From<&'a PointRow> for RetentionCandidate<'a> {
-    fn from(point: &'a PointRow) -> Self {
-        Self { committed: point.committed, proofs: &point.proofs, is_requested: point.is_requested }
+impl<'a> From<&'a BackupRow> for RetentionCandidate<'a> {
+    fn from(backup: &'a BackupRow) -> Self {
+        Self {
+            committed: backup.committed,
+            source_statuses: &backup.source_statuses,
+            is_requested: backup.is_requested,
+        }
     }
 }
 
@@ -34,7 +39,7 @@ pub enum KeepReason<'a> {
     /// It is the newest backup.
     Newest,
     /// It is the newest backup in which this source is complete.
-    LastProved(&'a str),
+    LastComplete(&'a str),
     /// It is the newest backup in which all sources are complete, although each source is complete
     /// in some newer backup.
     LastWhole,
@@ -75,78 +80,87 @@ pub enum KeepReason<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum BackupGrade {
     Failed,
-    Unproved,
-    Proved,
+    Incomplete,
+    Complete,
 }
 
 impl BackupGrade {
-    pub(super) fn of(proofs: &[Proof]) -> Self {
-        let grades = proofs.iter().map(|proof| match proof.state {
-            ProofState::Proved => Self::Proved,
-            ProofState::Unproved { .. } => Self::Unproved,
-            ProofState::Failed { .. } => Self::Failed,
+    pub(super) fn of(source_statuses: &[SourceStatus]) -> Self {
+        let grades = source_statuses.iter().map(|status| match status.state {
+            Completeness::Complete => Self::Complete,
+            Completeness::Incomplete { .. } => Self::Incomplete,
+            Completeness::Failed { .. } => Self::Failed,
         });
-        grades.min().unwrap_or(Self::Unproved)
+        grades.min().unwrap_or(Self::Incomplete)
     }
 }
 
-/// Calls `note` with a backup's index for each reason to keep that backup. `points` must belong to
+/// Calls `note` with a backup's index for each reason to keep that backup. `backups` must belong to
 /// one cluster, oldest first.
 pub fn evaluate_rules<'a>(
-    points: &[RetentionCandidate<'a>],
+    backups: &[RetentionCandidate<'a>],
     keep: RetentionRuleSet,
     zone: &PolicyTimeZone,
     note: &mut dyn FnMut(usize, KeepReason<'a>),
 ) {
-    let Some(newest) = points.last() else { return };
-    let newest_first = || points.iter().enumerate().rev();
-    note(points.len() - 1, KeepReason::Newest);
+    let Some(newest) = backups.last() else { return };
+    let newest_first = || backups.iter().enumerate().rev();
+    note(backups.len() - 1, KeepReason::Newest);
     let mut sources = BTreeSet::new();
-    for (at, point) in newest_first() {
-        for proof in point.proofs.iter().filter(|proof| proof.state == ProofState::Proved) {
-            if sources.insert(&proof.source) {
-                note(at, KeepReason::LastProved(&proof.source));
+    for (at, backup) in newest_first() {
+        for status in
+            backup.source_statuses.iter().filter(|status| status.state == Completeness::Complete)
+        {
+            if sources.insert(&status.source) {
+                note(at, KeepReason::LastComplete(&status.source));
             }
         }
     }
     // Newer backups may each have a different complete source, while only this one has them all.
-    let whole =
-        newest_first().find(|(_, point)| BackupGrade::of(point.proofs) == BackupGrade::Proved);
-    let is_passed = |(at, point): &(usize, &RetentionCandidate<'_>)| {
-        let is_proved = |proof: &Proof| proof.state == ProofState::Proved;
-        let later =
-            || points[at + 1..].iter().flat_map(|point| point.proofs).filter(|p| is_proved(p));
-        point.proofs.iter().all(|proof| later().any(|other| other.source == proof.source))
+    let whole = newest_first()
+        .find(|(_, backup)| BackupGrade::of(backup.source_statuses) == BackupGrade::Complete);
+    let is_passed = |(at, backup): &(usize, &RetentionCandidate<'_>)| {
+        let is_complete = |status: &SourceStatus| status.state == Completeness::Complete;
+        let later = || {
+            backups[at + 1..]
+                .iter()
+                .flat_map(|backup| backup.source_statuses)
+                .filter(|p| is_complete(p))
+        };
+        backup
+            .source_statuses
+            .iter()
+            .all(|status| later().any(|other| other.source == status.source))
     };
     if let Some((at, _)) = whole.filter(is_passed) {
         note(at, KeepReason::LastWhole);
     }
     // Requested backups are kept in addition, so that they cannot displace the agent's own.
     let (last, mut own) = (keep.get(RetentionRule::Last), 0);
-    for (position, (at, point)) in (0..).zip(newest_first()) {
+    for (position, (at, backup)) in (0..).zip(newest_first()) {
         if own == last {
             break;
         }
-        if position < last || !point.is_requested {
+        if position < last || !backup.is_requested {
             note(at, KeepReason::Rule(RetentionRule::Last));
         }
-        own += u64::from(!point.is_requested);
+        own += u64::from(!backup.is_requested);
     }
     let within_ms = keep.get(RetentionRule::Within).saturating_mul(1000);
-    let is_within = |(_, point): &(usize, &RetentionCandidate<'_>)| {
-        within_ms > 0 && newest.committed.millis_since(point.committed) <= within_ms
+    let is_within = |(_, backup): &(usize, &RetentionCandidate<'_>)| {
+        within_ms > 0 && newest.committed.millis_since(backup.committed) <= within_ms
     };
     for (at, _) in newest_first().take_while(is_within) {
         note(at, KeepReason::Rule(RetentionRule::Within));
     }
-    let grade = |at: &usize| BackupGrade::of(points[*at].proofs);
+    let grade = |at: &usize| BackupGrade::of(backups[*at].source_statuses);
     let mut with_places = None;
     for rule in RetentionRule::CALENDAR {
-        let (mut places, mut end) = (keep.get(rule), points.len());
+        let (mut places, mut end) = (keep.get(rule), backups.len());
         while places > 0 && end > 0 {
-            let period = |point: &RetentionCandidate<'_>| zone.period(rule, point.committed);
-            let this = period(&points[end - 1]);
-            let begin = points[..end].iter().rposition(|p| period(p) != this).map_or(0, |n| n + 1);
+            let period = |backup: &RetentionCandidate<'_>| zone.period(rule, backup.committed);
+            let this = period(&backups[end - 1]);
+            let begin = backups[..end].iter().rposition(|p| period(p) != this).map_or(0, |n| n + 1);
             // If several backups have the best status, `max_by_key` returns the newest.
             note((begin..end).max_by_key(grade).unwrap_or(begin), KeepReason::Rule(rule));
             (places, end) = (places - 1, begin);
@@ -154,6 +168,6 @@ pub fn evaluate_rules<'a>(
         with_places = (places > 0).then_some(rule).or(with_places);
     }
     if let Some(rule) = with_places {
-        note((0..points.len()).rev().max_by_key(grade).unwrap_or(0), KeepReason::Oldest(rule));
+        note((0..backups.len()).rev().max_by_key(grade).unwrap_or(0), KeepReason::Oldest(rule));
     }
 }

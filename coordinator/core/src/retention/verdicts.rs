@@ -8,7 +8,8 @@ use proto_types::{BundleId, LogTime, Sequence};
 use super::rules::{KeepReason, RetentionCandidate, evaluate_rules};
 use crate::levels::TIME_CORRECTION_LEVEL;
 use crate::model::{
-    Cluster, FindingScope, PointRow, PolicyTimeZone, RetentionPlan, RetentionRuleSet, SequenceRange,
+    BackupRow, Cluster, FindingScope, PolicyTimeZone, RetentionPlan, RetentionRuleSet,
+    SequenceRange,
 };
 use crate::state::State;
 
@@ -18,8 +19,8 @@ pub struct RetentionVerdicts<'a> {
     state: &'a State,
     pub(super) plan: RetentionPlan<'a>,
     /// The backups, oldest first.
-    pub(super) points: Vec<&'a PointRow>,
-    /// The reasons for each entry of `points`.
+    pub(super) backups: Vec<&'a BackupRow>,
+    /// The reasons for each entry of `backups`.
     pub(super) reasons: Vec<Vec<KeepReason<'a>>>,
 }
 
@@ -52,9 +53,9 @@ impl State {
         plan: RetentionPlan<'a>,
         now: LogTime,
     ) -> RetentionVerdicts<'a> {
-        let points: Vec<&PointRow> = self.points(&cluster.id).collect();
-        let reasons = vec![Vec::new(); points.len()];
-        let mut verdicts = RetentionVerdicts { state: self, plan, points, reasons };
+        let backups: Vec<&BackupRow> = self.backups(&cluster.id).collect();
+        let reasons = vec![Vec::new(); backups.len()];
+        let mut verdicts = RetentionVerdicts { state: self, plan, backups, reasons };
         match plan {
             RetentionPlan::Everything => verdicts.keep_also(KeepReason::NoPolicy, |_| true),
             RetentionPlan::Rules(keep, zone) => verdicts.apply_rules(keep, zone),
@@ -73,7 +74,8 @@ impl State {
         let drilled = self.drills(&cluster.id).kept_backups(self.level);
         let drilled = drilled.map(|it| (it, KeepReason::Drilled));
         for (sequence, reason) in holds.chain(reads).chain(drilled) {
-            if let Ok(at) = verdicts.points.binary_search_by_key(&sequence, |point| point.sequence)
+            if let Ok(at) =
+                verdicts.backups.binary_search_by_key(&sequence, |backup| backup.sequence)
                 && !verdicts.reasons[at].contains(&reason)
             {
                 verdicts.reasons[at].push(reason);
@@ -98,9 +100,9 @@ impl<'a> RetentionVerdicts<'a> {
     /// Keeps a backup from before a loss. If it is damaged or already pruned, the newest intact backup
     /// before it is kept too.
     fn keep_last_good(&mut self, sequence: Sequence, reason: KeepReason<'a>) {
-        let end = self.points.partition_point(|point| point.sequence <= sequence);
-        let exact = end.checked_sub(1).filter(|at| self.points[*at].sequence == sequence);
-        let intact = self.points[..end].iter().rposition(|p| self.state.absent_of(p) == 0);
+        let end = self.backups.partition_point(|backup| backup.sequence <= sequence);
+        let exact = end.checked_sub(1).filter(|at| self.backups[*at].sequence == sequence);
+        let intact = self.backups[..end].iter().rposition(|p| self.state.absent_of(p) == 0);
         for at in exact.into_iter().chain(intact) {
             if !self.reasons[at].contains(&reason) {
                 self.reasons[at].push(reason);
@@ -110,16 +112,16 @@ impl<'a> RetentionVerdicts<'a> {
 
     fn apply_rules(&mut self, keep: RetentionRuleSet, zone: &PolicyTimeZone) {
         let all: Vec<_> =
-            self.points.iter().map(|point| RetentionCandidate::from(*point)).collect();
+            self.backups.iter().map(|backup| RetentionCandidate::from(*backup)).collect();
         evaluate_rules(&all, keep, zone, &mut |at, reason| self.reasons[at].push(reason));
         // If log time was behind, newer backups must not displace those that were really made then.
         // The agent's clock may be wrong as well, so it can only add to the backups that are kept.
         if self.state.level >= TIME_CORRECTION_LEVEL
-            && self.points.iter().any(|point| point.is_backdated())
+            && self.backups.iter().any(|backup| backup.is_backdated())
         {
-            let redated = self.points.iter().map(|point| RetentionCandidate {
-                committed: if point.is_backdated() { point.taken } else { point.committed },
-                ..RetentionCandidate::from(*point)
+            let redated = self.backups.iter().map(|backup| RetentionCandidate {
+                committed: if backup.is_backdated() { backup.taken } else { backup.committed },
+                ..RetentionCandidate::from(*backup)
             });
             let mut wanted = vec![false; all.len()];
             evaluate_rules(&redated.collect::<Vec<_>>(), keep, zone, &mut |at, _| {
@@ -129,8 +131,8 @@ impl<'a> RetentionVerdicts<'a> {
         }
         // A damaged backup must not displace a restorable one. It is also kept, because its bundles
         // may be recovered.
-        if self.missing_bundle_flags(self.kept_points()).contains(&true) {
-            let lacking = self.missing_bundle_flags(self.points.iter().copied());
+        if self.missing_bundle_flags(self.kept_backups()).contains(&true) {
+            let lacking = self.missing_bundle_flags(self.backups.iter().copied());
             let places: Vec<usize> = (0..all.len()).filter(|at| !lacking[*at]).collect();
             let whole: Vec<_> = places.iter().map(|at| all[*at]).collect();
             let mut wanted = vec![false; all.len()];
@@ -144,14 +146,14 @@ impl<'a> RetentionVerdicts<'a> {
     /// Returns, for each backup, whether it requires a bundle that has no readable copy.
     pub(super) fn missing_bundle_flags(
         &self,
-        points: impl Iterator<Item = &'a PointRow>,
+        backups: impl Iterator<Item = &'a BackupRow>,
     ) -> Vec<bool> {
         // Consecutive backups share most bundles, and a comparison is much cheaper than a lookup.
         let (mut before, mut now): (Vec<(&BundleId, bool)>, _) = (Vec::new(), Vec::new());
-        let lacks = |point: &'a PointRow| {
+        let lacks = |backup: &'a BackupRow| {
             let mut known = before.iter().peekable();
             now.clear();
-            now.extend(point.needs.iter().map(|id| {
+            now.extend(backup.needs.iter().map(|id| {
                 while known.next_if(|(other, _)| *other < id).is_some() {}
                 let look = || (id, self.state.bundle(id).is_none_or(|row| row.is_unreadable()));
                 known.next_if(|(other, _)| *other == id).copied().unwrap_or_else(look)
@@ -159,7 +161,7 @@ impl<'a> RetentionVerdicts<'a> {
             std::mem::swap(&mut before, &mut now);
             before.iter().any(|(_, is_nowhere)| *is_nowhere)
         };
-        points.map(lacks).collect()
+        backups.map(lacks).collect()
     }
 
     /// Adds `reason` to the selected backups that have no other reason.
@@ -172,37 +174,39 @@ impl<'a> RetentionVerdicts<'a> {
     }
 
     /// Returns all backups, oldest first, with the reasons to keep them.
-    pub fn all(&self) -> impl DoubleEndedIterator<Item = (&'a PointRow, &[KeepReason<'a>])> {
-        self.points.iter().copied().zip(self.reasons.iter().map(Vec::as_slice))
+    pub fn all(&self) -> impl DoubleEndedIterator<Item = (&'a BackupRow, &[KeepReason<'a>])> {
+        self.backups.iter().copied().zip(self.reasons.iter().map(Vec::as_slice))
     }
 
-    fn kept_points(&self) -> impl Iterator<Item = &'a PointRow> {
-        self.all().filter(|(_, reasons)| !reasons.is_empty()).map(|(point, _)| point)
+    fn kept_backups(&self) -> impl Iterator<Item = &'a BackupRow> {
+        self.all().filter(|(_, reasons)| !reasons.is_empty()).map(|(backup, _)| backup)
     }
 
     /// Returns the backups to prune, oldest first.
-    pub fn prunable_points(&self) -> impl Iterator<Item = &'a PointRow> {
-        self.all().filter(|(_, reasons)| reasons.is_empty()).map(|(point, _)| point)
+    pub fn prunable_backups(&self) -> impl Iterator<Item = &'a BackupRow> {
+        self.all().filter(|(_, reasons)| reasons.is_empty()).map(|(backup, _)| backup)
     }
 
     /// Returns the sequence number ranges of the backups to prune.
     pub fn runs(&self) -> Vec<SequenceRange> {
-        SequenceRange::join(self.prunable_points().map(|point| point.sequence))
+        SequenceRange::join(self.prunable_backups().map(|backup| backup.sequence))
     }
 
     /// Returns the number and total size of the bundles that pruning would free.
     pub fn freed(&self) -> (u64, u64) {
-        let rows = needed_by(self.prunable_points())
-            .into_iter()
-            .filter_map(|(id, points)| self.state.bundle(&id).filter(|row| row.points <= points));
+        let rows = needed_by(self.prunable_backups()).into_iter().filter_map(|(id, backups)| {
+            self.state.bundle(&id).filter(|row| row.backups <= backups)
+        });
         rows.fold((0, 0), |(count, bytes), row| (count + 1, bytes + row.facts.bytes))
     }
 }
 
-/// Counts how many of `points` require each bundle.
-pub(crate) fn needed_by<'a>(points: impl Iterator<Item = &'a PointRow>) -> BTreeMap<BundleId, u64> {
+/// Counts how many of `backups` require each bundle.
+pub(crate) fn needed_by<'a>(
+    backups: impl Iterator<Item = &'a BackupRow>,
+) -> BTreeMap<BundleId, u64> {
     let mut needed = BTreeMap::new();
-    for bundle in points.flat_map(|point| &point.needs) {
+    for bundle in backups.flat_map(|backup| &backup.needs) {
         *needed.entry(*bundle).or_default() += 1;
     }
     needed

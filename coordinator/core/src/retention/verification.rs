@@ -8,7 +8,7 @@ use proto_types::{BundleId, ClusterId, Sequence};
 use super::rules::{RetentionCandidate, evaluate_rules};
 use super::verdicts::RetentionVerdicts;
 use crate::limits::VERIFIED_RUNS_MAX;
-use crate::model::{PointRow, RetentionPlan, SequenceRange};
+use crate::model::{BackupRow, RetentionPlan, SequenceRange};
 use crate::state::State;
 
 impl RetentionVerdicts<'_> {
@@ -16,14 +16,14 @@ impl RetentionVerdicts<'_> {
     pub(super) fn to_verify(&self) -> Vec<SequenceRange> {
         let mut runs: Vec<SequenceRange> = Vec::new();
         let mut follows_kept = false;
-        for (point, reasons) in self.all() {
+        for (backup, reasons) in self.all() {
             // The last run may cover more backups than necessary, but never fewer.
             let extends = follows_kept || runs.len() == VERIFIED_RUNS_MAX;
             follows_kept = !reasons.is_empty();
             match runs.last_mut() {
                 _ if reasons.is_empty() => {}
-                Some(run) if extends => run.last = point.sequence,
-                _ => runs.push(SequenceRange { first: point.sequence, last: point.sequence }),
+                Some(run) if extends => run.last = backup.sequence,
+                _ => runs.push(SequenceRange { first: backup.sequence, last: backup.sequence }),
             }
         }
         runs
@@ -33,18 +33,18 @@ impl RetentionVerdicts<'_> {
     /// the intact ones in `verified`. Backups committed or damaged since then do not count.
     pub(crate) fn are_replaced(&self, pruned: &[Sequence], verified: &[SequenceRange]) -> bool {
         let RetentionPlan::Rules(keep, zone) = self.plan else { return false };
-        let is_pruned = |point: &PointRow| pruned.binary_search(&point.sequence).is_ok();
-        let mut points = self.points.clone();
-        points.retain(|point| {
-            is_pruned(point) || SequenceRange::any_contains(verified, point.sequence)
+        let is_pruned = |backup: &BackupRow| pruned.binary_search(&backup.sequence).is_ok();
+        let mut backups = self.backups.clone();
+        backups.retain(|backup| {
+            is_pruned(backup) || SequenceRange::any_contains(verified, backup.sequence)
         });
-        let mut lacking = self.missing_bundle_flags(points.iter().copied()).into_iter();
-        points.retain(|_| lacking.next() == Some(false));
+        let mut lacking = self.missing_bundle_flags(backups.iter().copied()).into_iter();
+        backups.retain(|_| lacking.next() == Some(false));
         let candidates: Vec<_> =
-            points.iter().map(|point| RetentionCandidate::from(*point)).collect();
+            backups.iter().map(|backup| RetentionCandidate::from(*backup)).collect();
         let mut is_needed = false;
-        evaluate_rules(&candidates, keep, zone, &mut |at, _| is_needed |= is_pruned(points[at]));
-        !points.is_empty() && !is_needed
+        evaluate_rules(&candidates, keep, zone, &mut |at, _| is_needed |= is_pruned(backups[at]));
+        !backups.is_empty() && !is_needed
     }
 }
 
@@ -53,9 +53,9 @@ impl State {
     /// Backups that are already known to lack a bundle are left out.
     pub fn bundles_to_verify(&self, cluster: &ClusterId, runs: &[SequenceRange]) -> Vec<BundleId> {
         let (mut seen, mut bundles) = (BTreeSet::<BundleId>::new(), Vec::<BundleId>::new());
-        let points = self.points(cluster).rev();
-        for point in points.filter(|point| SequenceRange::any_contains(runs, point.sequence)) {
-            let unseen: Vec<_> = point.needs.iter().filter(|id| !seen.contains(*id)).collect();
+        let backups = self.backups(cluster).rev();
+        for backup in backups.filter(|backup| SequenceRange::any_contains(runs, backup.sequence)) {
+            let unseen: Vec<_> = backup.needs.iter().filter(|id| !seen.contains(*id)).collect();
             if unseen.iter().all(|id| self.bundle(id).is_some_and(|row| !row.is_unreadable())) {
                 seen.extend(unseen.iter().copied());
                 bundles.extend(unseen);

@@ -3,7 +3,7 @@
 use proto_types::{BundleId, LogIndex};
 
 use super::State;
-use crate::model::{BundleLocation, BundleLocationState, BundleRow, ObjectRow, PointRow, Voters};
+use crate::model::{BackupRow, BundleLocation, BundleLocationState, BundleRow, ObjectRow, Voters};
 
 /// The numbers of a backup's bundles in each condition.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -55,9 +55,9 @@ impl State {
     }
 
     /// Counts a backup's bundles by their condition.
-    pub fn bundle_counts(&self, point: &PointRow) -> BundleCounts {
+    pub fn bundle_counts(&self, backup: &BackupRow) -> BundleCounts {
         let mut counts = BundleCounts::default();
-        for (_, row) in self.bundles_of(point) {
+        for (_, row) in self.bundles_of(backup) {
             counts.absent += u32::from(row.is_unreadable());
             counts.unreadable += u32::from(row.is_unreadable() && row.has_unreadable_object());
             counts.in_bucket += u32::from(row.object.is_some());

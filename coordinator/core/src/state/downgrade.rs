@@ -11,8 +11,8 @@ use proto_types::{Level, LogTime, Sequence};
 use super::State;
 use crate::limits::HELD_PER_FINDING_MAX;
 use crate::model::{
-    Cluster, Drill, DrillHistory, EnrollToken, Finding, FindingKey, JoinToken, NotificationQueue,
-    ObjectRow, PointRow, ReadLease, ReadPurpose, Session, SsoState, TaskTable,
+    BackupRow, Cluster, Drill, DrillHistory, EnrollToken, Finding, FindingKey, JoinToken,
+    NotificationQueue, ObjectRow, ReadLease, ReadPurpose, Session, SsoState, TaskTable,
 };
 
 /// The feature level that every released CLI can read.
@@ -48,9 +48,9 @@ impl State {
         state.location.locked_until = LogTime::ZERO;
         // A restore ignores the queue.
         state.notifications = NotificationQueue::default();
-        for (hash, token) in &self.enrol_tokens {
+        for (hash, token) in &self.enroll_tokens {
             let token = EnrollToken { creator: String::new(), ..EnrollToken::clone(token) };
-            state.enrol_tokens.insert(*hash, Arc::new(token));
+            state.enroll_tokens.insert(*hash, Arc::new(token));
         }
         for (hash, token) in &self.join_tokens {
             let token = JoinToken { creator: String::new(), ..JoinToken::clone(token) };
@@ -81,7 +81,7 @@ impl State {
     /// Removes everything that level 9 adds.
     fn at_level_8(&self) -> Option<Self> {
         // Only a recovery that merged two histories renumbers backups.
-        if self.points.values().any(|point| point.original_sequence.is_some()) {
+        if self.backups.values().any(|backup| backup.original_sequence.is_some()) {
             return None;
         }
         // An older coordinator would treat SSO users as admins that can approve changes.
@@ -137,18 +137,18 @@ impl State {
             (*id, Arc::new(Cluster { agent: None, baseline: Sequence::new(0), ..(**row).clone() }))
         });
         // A restore discards all enrollment tokens.
-        let tokens = self.enrol_tokens.iter().filter(|(_, token)| !token.grant.is_auto_approved());
+        let tokens = self.enroll_tokens.iter().filter(|(_, token)| !token.grant.is_auto_approved());
         // Without policies, the origin of a backup has no effect.
-        let mut points = self.points.clone();
-        for (key, row) in self.points.iter().filter(|(_, row)| row.is_requested) {
-            points.insert(*key, Arc::new(PointRow { is_requested: false, ..(**row).clone() }));
+        let mut backups = self.backups.clone();
+        for (key, row) in self.backups.iter().filter(|(_, row)| row.is_requested) {
+            backups.insert(*key, Arc::new(BackupRow { is_requested: false, ..(**row).clone() }));
         }
         let reads = self.reads.iter().map(|(id, lease)| match lease.purpose {
             ReadPurpose::Read => (*id, ReadLease { purpose: ReadPurpose::Drill, ..lease.clone() }),
             _ => (*id, lease.clone()),
         });
         let state = Self {
-            points,
+            backups,
             reads: reads.collect(),
             // A restore discards tasks and agent schedules, and can derive the coverage.
             tasks: TaskTable::default(),
@@ -156,7 +156,7 @@ impl State {
             coverage: imbl::OrdMap::new(),
             // Users can register their keys again.
             personal_keys: imbl::OrdMap::new(),
-            enrol_tokens: tokens.map(|(hash, token)| (*hash, Arc::clone(token))).collect(),
+            enroll_tokens: tokens.map(|(hash, token)| (*hash, Arc::clone(token))).collect(),
             level: self.level.min(FIRST_RELEASE_LEVEL),
             clusters: clusters.collect(),
             manual_snapshot: None,
@@ -173,7 +173,7 @@ impl State {
             fleet: self.fleet.clone(),
             time: self.time,
             clusters: self.clusters.clone(),
-            points: self.points.clone(),
+            backups: self.backups.clone(),
             bundles: self.bundles.clone(),
             uploads: self.uploads.clone(),
             reads: self.reads.clone(),
@@ -194,7 +194,7 @@ impl State {
             audit: self.audit.clone(),
             keys: self.keys.clone(),
             principals: self.principals.clone(),
-            enrol_tokens: self.enrol_tokens.clone(),
+            enroll_tokens: self.enroll_tokens.clone(),
             pending_changes: self.pending_changes.clone(),
             change_delay: self.change_delay,
             holds: self.holds.clone(),

@@ -26,12 +26,13 @@ use proto_types::{
 };
 
 use crate::model::{
-    AccessState, AgentSchedules, AuditLog, Authority, BackupCoverage, BundleLocationState,
-    BundleRow, CaRotationState, ChangeDelay, Cluster, ClusterLimit, DrillHistory, EnrollToken,
-    Erasure, Finding, FindingKey, Fleet, ForcedRecoveryRow, Hold, JoinToken, KeyManagementState,
-    ManualSnapshot, NodeRow, NotificationQueue, ObjectRow, PendingChangeRow, PendingEnrollment,
-    PersonalKeys, PointRow, PrincipalId, PrincipalRow, ReadLease, RetentionState, Session,
-    SnapshotRestoreRow, SnapshotRow, SsoState, TaskTable, TimeFreeze, UploadLease, VoterChangeRow,
+    AccessState, AgentSchedules, AuditLog, Authority, BackupCoverage, BackupRow,
+    BundleLocationState, BundleRow, CaRotationState, ChangeDelay, Cluster, ClusterLimit,
+    DrillHistory, EnrollToken, Erasure, Finding, FindingKey, Fleet, ForcedRecoveryRow, Hold,
+    JoinToken, KeyManagementState, ManualSnapshot, NodeRow, NotificationQueue, ObjectRow,
+    PendingChangeRow, PendingEnrollment, PersonalKeys, PrincipalId, PrincipalRow, ReadLease,
+    RetentionState, Session, SnapshotRestoreRow, SnapshotRow, SsoState, TaskTable, TimeFreeze,
+    UploadLease, VoterChangeRow,
 };
 
 /// The state of the whole fleet. Clones share structure and are cheap.
@@ -43,7 +44,7 @@ pub struct State {
     pub(crate) time: LogTime,
     pub(crate) clusters: OrdMap<ClusterId, Arc<Cluster>>,
     /// All backups of all clusters. A cluster's last entry is its head.
-    pub(crate) points: OrdMap<(ClusterId, Sequence), Arc<PointRow>>,
+    pub(crate) backups: OrdMap<(ClusterId, Sequence), Arc<BackupRow>>,
     /// Exactly the bundles that backups require.
     pub(crate) bundles: OrdMap<BundleId, Arc<BundleRow>>,
     pub(crate) uploads: OrdMap<LeaseId, UploadLease>,
@@ -79,7 +80,7 @@ pub struct State {
     /// Certificate state of the principals that enrolled, renewed a certificate or were revoked.
     pub(crate) principals: OrdMap<PrincipalId, Arc<PrincipalRow>>,
     /// Keyed by the SHA-256 hash of the token's secret.
-    pub(crate) enrol_tokens: OrdMap<[u8; 32], Arc<EnrollToken>>,
+    pub(crate) enroll_tokens: OrdMap<[u8; 32], Arc<EnrollToken>>,
     /// Pending changes, by the log index of their request.
     pub(crate) pending_changes: OrdMap<LogIndex, Arc<PendingChangeRow>>,
     pub(crate) change_delay: ChangeDelay,
@@ -137,15 +138,15 @@ impl State {
     }
 
     /// Returns a backup.
-    pub fn point(&self, cluster: &ClusterId, sequence: Sequence) -> Option<&PointRow> {
-        self.points.get(&(*cluster, sequence)).map(AsRef::as_ref)
+    pub fn backup(&self, cluster: &ClusterId, sequence: Sequence) -> Option<&BackupRow> {
+        self.backups.get(&(*cluster, sequence)).map(AsRef::as_ref)
     }
 
     /// Returns a cluster's backups, oldest first.
-    pub fn points(&self, cluster: &ClusterId) -> impl DoubleEndedIterator<Item = &PointRow> {
+    pub fn backups(&self, cluster: &ClusterId) -> impl DoubleEndedIterator<Item = &BackupRow> {
         let first = (*cluster, Sequence::new(0));
         let last = (*cluster, Sequence::new(u64::MAX));
-        self.points.range(first..=last).map(|(_, point)| point.as_ref())
+        self.backups.range(first..=last).map(|(_, backup)| backup.as_ref())
     }
 
     /// Returns a bundle's row, or `None` if no committed backup requires the bundle.

@@ -7,7 +7,7 @@ use proto_types::{ClusterId, LogTime};
 
 use super::State;
 use crate::model::{
-    AgentSchedules, BackupCoverage, Cluster, CronSchedule, DrillHistory, ProofState,
+    AgentSchedules, BackupCoverage, Cluster, Completeness, CronSchedule, DrillHistory,
     RetentionPolicyDefinition, SourceCoverage,
 };
 
@@ -64,14 +64,15 @@ impl State {
             return Cow::Borrowed(coverage);
         }
         let never = SourceCoverage::new(cluster.registered, false);
-        let Some(newest) = self.newest_point(&cluster.id) else {
+        let Some(newest) = self.newest_backup(&cluster.id) else {
             let sources = BTreeMap::from([(String::new(), never)]);
             return Cow::Owned(BackupCoverage { sources, ..BackupCoverage::default() });
         };
-        let sources = newest.proofs.iter().map(|wanted| {
-            let complete = self.points(&cluster.id).rev().find(|point| {
-                let mut proofs = point.proofs.iter();
-                proofs.any(|it| it.source == wanted.source && it.state == ProofState::Proved)
+        let sources = newest.source_statuses.iter().map(|wanted| {
+            let complete = self.backups(&cluster.id).rev().find(|backup| {
+                let mut source_statuses = backup.source_statuses.iter();
+                source_statuses
+                    .any(|it| it.source == wanted.source && it.state == Completeness::Complete)
             });
             let open = complete.map(|it| SourceCoverage::new(it.committed, true));
             (wanted.source.clone(), open.unwrap_or(never))

@@ -8,7 +8,7 @@ use proto_types::{BundleId, ClusterId, LeaseId, LogTime, NodeId, Sequence, Sessi
 
 use super::State;
 use crate::limits::{EXPIRED_MAX, SESSION_IDLE_MS};
-use crate::model::{BundleRow, Cluster, Finding, FindingKey, FindingScope, PointRow, UploadLease};
+use crate::model::{BackupRow, BundleRow, Cluster, Finding, FindingKey, FindingScope, UploadLease};
 
 /// A bundle that some voters lack.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,11 +35,11 @@ pub struct MissingBundle {
 pub struct ClusterStatus<'a> {
     pub cluster: &'a Cluster,
     /// The newest backup.
-    pub newest: Option<&'a PointRow>,
+    pub newest: Option<&'a BackupRow>,
     /// The last good backup, in which every source is complete.
-    pub newest_proved: Option<&'a PointRow>,
+    pub newest_complete: Option<&'a BackupRow>,
     /// Number of backups.
-    pub points: u64,
+    pub backups: u64,
     /// Number of active uploads.
     pub uploads: u64,
     /// Number of open findings.
@@ -58,7 +58,7 @@ impl State {
     /// A node may delete a bundle only if this returns `false` and the lease under which it was
     /// uploaded has ended.
     pub fn is_needed(&self, bundle: &BundleId) -> bool {
-        self.bundles.get(bundle).is_some_and(|row| row.points > 0)
+        self.bundles.get(bundle).is_some_and(|row| row.backups > 0)
             || self.uploads.values().any(|lease| lease.pinned.contains(bundle))
             || self.reads.values().any(|lease| lease.pinned.contains(bundle))
             || self.keys.replaced.contains_key(bundle)
@@ -140,28 +140,30 @@ impl State {
     /// Returns the bundles that a backup requires, with their rows.
     pub fn bundles_of<'a>(
         &'a self,
-        point: &'a PointRow,
+        backup: &'a BackupRow,
     ) -> impl Iterator<Item = (&'a BundleId, &'a BundleRow)> {
         // Every required bundle has a row: `commit` creates it, and it outlives the backup.
-        point.needs.iter().filter_map(|id| self.bundle(id).map(|row| (id, row)))
+        backup.needs.iter().filter_map(|id| self.bundle(id).map(|row| (id, row)))
     }
 
     /// Returns a cluster's newest backup.
-    pub fn newest_point(&self, cluster: &ClusterId) -> Option<&PointRow> {
-        self.points(cluster).next_back()
+    pub fn newest_backup(&self, cluster: &ClusterId) -> Option<&BackupRow> {
+        self.backups(cluster).next_back()
     }
 
     /// The last good backup of a cluster: complete, not known to be damaged, and neither empty nor taken
     /// since one of its sources became empty.
-    pub fn newest_proved_point(&self, cluster: &ClusterId) -> Option<&PointRow> {
+    pub fn newest_complete_backup(&self, cluster: &ClusterId) -> Option<&BackupRow> {
         let last = self.last_before_emptied(cluster).unwrap_or(Sequence::new(u64::MAX));
-        let mut points = self.points(cluster).rev().skip_while(|point| point.sequence > last);
-        points.find(|point| point.is_proved() && !point.is_empty() && self.absent_of(point) == 0)
+        let mut backups = self.backups(cluster).rev().skip_while(|backup| backup.sequence > last);
+        backups.find(|backup| {
+            backup.is_complete() && !backup.is_empty() && self.absent_of(backup) == 0
+        })
     }
 
     /// Returns a cluster's newest backup that was committed at or before `time`.
-    pub fn point_at(&self, cluster: &ClusterId, time: LogTime) -> Option<&PointRow> {
-        self.points(cluster).rev().find(|point| point.committed <= time)
+    pub fn backup_at(&self, cluster: &ClusterId, time: LogTime) -> Option<&BackupRow> {
+        self.backups(cluster).rev().find(|backup| backup.committed <= time)
     }
 
     /// Returns the status of one cluster.
@@ -169,9 +171,9 @@ impl State {
         let cluster = self.cluster(id)?;
         Some(ClusterStatus {
             cluster,
-            newest: self.newest_point(id),
-            newest_proved: self.newest_proved_point(id),
-            points: self.points(id).count() as u64,
+            newest: self.newest_backup(id),
+            newest_complete: self.newest_complete_backup(id),
+            backups: self.backups(id).count() as u64,
             uploads: self.uploads.values().filter(|lease| lease.cluster == *id).count() as u64,
             findings: self.findings_of(FindingScope::Cluster(*id)).count() as u64,
         })
@@ -185,8 +187,8 @@ impl State {
     /// Returns the commit time of a cluster's newest backup, including an unchanged one, or its
     /// registration time if it has none.
     pub fn last_contact(&self, cluster: &Cluster) -> LogTime {
-        let newest = self.points(&cluster.id).next_back();
-        newest.map_or(cluster.registered, |point| point.committed)
+        let newest = self.backups(&cluster.id).next_back();
+        newest.map_or(cluster.registered, |backup| backup.committed)
     }
 
     /// Returns the findings of one scope, ordered by kind and subject.

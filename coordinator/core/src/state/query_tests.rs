@@ -12,7 +12,7 @@ const BUNDLE: BundleId = BundleId::from_bytes([7; 32]);
 const LEASE: LeaseId = LeaseId::from_bytes([1; 16]);
 
 /// Returns a state with a bundle row that no backup references, as after a deletion.
-fn without_points() -> State {
+fn without_backups() -> State {
     let facts = BundleFacts {
         cluster: ClusterId::ZERO,
         kind: BundleKind::Config,
@@ -25,7 +25,7 @@ fn without_points() -> State {
     let row = BundleRow {
         facts: Arc::new(facts),
         holders: [].into(),
-        points: 0,
+        backups: 0,
         object: None,
         in_log: false,
         read_fails: false,
@@ -38,13 +38,13 @@ fn without_points() -> State {
 /// Invariant B2: a backup, an upload and a read are each sufficient to keep a bundle.
 #[test]
 fn invariant_b2_any_backup_upload_or_read_keeps_bundle() {
-    let mut state = without_points();
+    let mut state = without_backups();
     assert!(!state.is_needed(&BUNDLE));
 
-    state.bundle_mut(&BUNDLE).unwrap().points = 1;
+    state.bundle_mut(&BUNDLE).unwrap().backups = 1;
     assert!(state.is_needed(&BUNDLE));
 
-    let mut state = without_points();
+    let mut state = without_backups();
     let upload = UploadLease {
         cluster: ClusterId::ZERO,
         epoch: Epoch::new(1),
@@ -57,7 +57,7 @@ fn invariant_b2_any_backup_upload_or_read_keeps_bundle() {
     state.uploads.insert(LEASE, upload);
     assert!(state.is_needed(&BUNDLE));
 
-    let mut state = without_points();
+    let mut state = without_backups();
     let read = ReadLease {
         cluster: ClusterId::ZERO,
         sequence: Sequence::new(1),

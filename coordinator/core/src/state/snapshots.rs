@@ -116,7 +116,7 @@ impl State {
 
     /// Counts a backup's bundles that are lost or unreadable. The backup can be restored only if this
     /// is zero.
-    pub fn absent_of(&self, point: &crate::PointRow) -> u64 {
-        self.bundles_of(point).filter(|(_, row)| row.is_unreadable()).count() as u64
+    pub fn absent_of(&self, backup: &crate::BackupRow) -> u64 {
+        self.bundles_of(backup).filter(|(_, row)| row.is_unreadable()).count() as u64
     }
 }

@@ -7,7 +7,7 @@ use proto_types::{ClusterId, LogTime};
 use super::State;
 use crate::levels::TIME_CORRECTION_LEVEL;
 use crate::limits::CLOCK_TOLERANCE_MS;
-use crate::model::{Cluster, CurrentTime, PointRow, ProofState, TaskKind, TaskRunState};
+use crate::model::{BackupRow, Cluster, Completeness, CurrentTime, TaskKind, TaskRunState};
 
 impl State {
     /// Returns the commit time of a backup in the latest log entry.
@@ -32,10 +32,12 @@ impl State {
         for cluster in self.clusters() {
             let bounds = TimeBounds::new(self, cluster, now.clocks);
             bounds.backdate_history(&mut copy, lead_ms);
-            for point in self.points(&cluster.id).rev().take_while(|it| it.committed > now.clocks) {
-                let committed = bounds.earliest(point.committed, point.taken).plus_millis(lead_ms);
-                if committed < point.committed {
-                    copy.set_commit_time(point, committed);
+            for backup in self.backups(&cluster.id).rev().take_while(|it| it.committed > now.clocks)
+            {
+                let committed =
+                    bounds.earliest(backup.committed, backup.taken).plus_millis(lead_ms);
+                if committed < backup.committed {
+                    copy.set_commit_time(backup, committed);
                 }
             }
             // The task of a passed drill would delay the next one for as long as log time is paused.
@@ -54,7 +56,7 @@ impl State {
 
     /// Returns the latest time at which a cluster is known to have committed a backup.
     pub fn last_certain_commit(&self, cluster: &Cluster) -> Option<LogTime> {
-        let newest = self.newest_point(&cluster.id)?;
+        let newest = self.newest_backup(&cluster.id)?;
         if !newest.is_backdated() {
             return Some(newest.committed);
         }
@@ -62,9 +64,9 @@ impl State {
         self.backup_coverage(cluster).sources.values().map(|source| source.since).max()
     }
 
-    pub(crate) fn set_commit_time(&mut self, point: &PointRow, committed: LogTime) {
-        let row = PointRow { committed, ..point.clone() };
-        self.points.insert((point.cluster, point.sequence), Arc::new(row));
+    pub(crate) fn set_commit_time(&mut self, backup: &BackupRow, committed: LogTime) {
+        let row = BackupRow { committed, ..backup.clone() };
+        self.backups.insert((backup.cluster, backup.sequence), Arc::new(row));
     }
 }
 
@@ -80,7 +82,7 @@ pub(crate) struct TimeBounds<'a> {
 
 impl<'a> TimeBounds<'a> {
     pub(crate) fn new(state: &'a State, cluster: &Cluster, now: LogTime) -> Self {
-        let backups = state.points(&cluster.id).rev().map(|point| point.committed);
+        let backups = state.backups(&cluster.id).rev().map(|backup| backup.committed);
         let created = state.fleet().map(|fleet| fleet.created);
         let mut times = backups.chain([cluster.registered]).chain(created);
         Self { state, cluster: cluster.id, start: times.find(|it| *it <= now).unwrap_or(now), now }
@@ -109,12 +111,13 @@ impl<'a> TimeBounds<'a> {
         if let Some(coverage) = target.coverage.get_mut(&self.cluster) {
             let sources = Arc::make_mut(coverage).sources.iter_mut();
             for (source, open) in sources.filter(|(_, open)| self.is_future(open.since)) {
-                let backup = self.state.points(&self.cluster).rev().find(|point| {
-                    let mut proofs = point.proofs.iter();
-                    point.committed <= open.since
-                        && proofs.any(|it| it.source == *source && it.state == ProofState::Proved)
+                let backup = self.state.backups(&self.cluster).rev().find(|backup| {
+                    let mut source_statuses = backup.source_statuses.iter();
+                    backup.committed <= open.since
+                        && source_statuses
+                            .any(|it| it.source == *source && it.state == Completeness::Complete)
                 });
-                let earliest = backup.map(|point| self.earliest(point.committed, point.taken));
+                let earliest = backup.map(|backup| self.earliest(backup.committed, backup.taken));
                 lower(&mut open.since, earliest.unwrap_or(self.start));
             }
         }

@@ -12,7 +12,7 @@ use proto_types::{ClusterId, LeaseId, Sequence};
 use super::State;
 use super::bucket::BundleCounts;
 use crate::model::{
-    Cluster, Finding, FindingKey, FindingScope, Hold, PointRow, PrincipalId, PrincipalRow,
+    BackupRow, Cluster, Finding, FindingKey, FindingScope, Hold, PrincipalId, PrincipalRow,
 };
 
 /// One change to the watched rows.
@@ -37,9 +37,9 @@ pub enum StateUpdateKind {
     /// The cluster and all of its data were deleted.
     ClusterDeleted,
     /// A backup was committed. The counts are those at the commit.
-    Point(Arc<PointRow>, BundleCounts),
+    Backup(Arc<BackupRow>, BundleCounts),
     /// Backups were pruned, oldest first.
-    PointsRemoved(Vec<Sequence>),
+    BackupsRemoved(Vec<Sequence>),
     /// A finding was opened or changed.
     Finding(FindingKey, Arc<Finding>),
     /// A finding was cleared.
@@ -73,7 +73,7 @@ impl LogHistoryId {
 pub struct WatchSnapshot {
     log: LogHistoryId,
     clusters: OrdMap<ClusterId, Arc<Cluster>>,
-    points: OrdMap<(ClusterId, Sequence), Arc<PointRow>>,
+    backups: OrdMap<(ClusterId, Sequence), Arc<BackupRow>>,
     findings: OrdMap<FindingKey, Arc<Finding>>,
     holds: OrdMap<(ClusterId, Sequence), Hold>,
     principals: OrdMap<PrincipalId, Arc<PrincipalRow>>,
@@ -91,7 +91,7 @@ impl State {
         WatchSnapshot {
             log: self.log_id(),
             clusters: self.clusters.clone(),
-            points: self.points.clone(),
+            backups: self.backups.clone(),
             findings: self.findings.clone(),
             holds: self.holds.clone(),
             principals: self.principals.clone(),
@@ -119,7 +119,7 @@ impl WatchSnapshot {
             Some(id) => Some(StateUpdate { cluster: Some(now.clusters.get(&id)?.clone()), what }),
             None => Some(StateUpdate { cluster: None, what }),
         };
-        let rest = self.point_updates(now).into_iter().chain(self.hold_updates(now));
+        let rest = self.backup_updates(now).into_iter().chain(self.hold_updates(now));
         let rest =
             rest.map(|(cluster, what)| (Some(cluster), what)).chain(self.finding_updates(now));
         updates.extend(rest.filter_map(of));
@@ -127,11 +127,11 @@ impl WatchSnapshot {
     }
 
     /// Returns the rows of the backups that `updates` reports as pruned since this snapshot.
-    pub fn pruned_points(&self, updates: &[StateUpdate]) -> Vec<&PointRow> {
+    pub fn pruned_backups(&self, updates: &[StateUpdate]) -> Vec<&BackupRow> {
         let mut pruned = Vec::new();
         for StateUpdate { cluster, what } in updates {
-            if let (Some(cluster), StateUpdateKind::PointsRemoved(sequences)) = (cluster, what) {
-                let rows = sequences.iter().filter_map(|n| self.points.get(&(cluster.id, *n)));
+            if let (Some(cluster), StateUpdateKind::BackupsRemoved(sequences)) = (cluster, what) {
+                let rows = sequences.iter().filter_map(|n| self.backups.get(&(cluster.id, *n)));
                 pruned.extend(rows.map(|row| &**row));
             }
         }
@@ -142,7 +142,7 @@ impl WatchSnapshot {
         let rows = self.clusters.diff(&now.clusters).map(|item| *key_of(&item));
         let agents = self.principals.diff(&now.principals).filter_map(|item| match key_of(&item) {
             PrincipalId::Agent(cluster) => Some(*cluster),
-            PrincipalId::Coordinator(_) | PrincipalId::Operator(_) => None,
+            PrincipalId::Coordinator(_) | PrincipalId::User(_) => None,
         });
         let mut ids: Vec<ClusterId> = rows.chain(agents).collect();
         ids.sort_unstable();
@@ -164,20 +164,20 @@ impl WatchSnapshot {
         ids.into_iter().filter_map(update).collect()
     }
 
-    fn point_updates(&self, now: &State) -> Vec<(ClusterId, StateUpdateKind)> {
+    fn backup_updates(&self, now: &State) -> Vec<(ClusterId, StateUpdateKind)> {
         let mut found = Vec::new();
-        for item in self.points.diff(&now.points) {
+        for item in self.backups.diff(&now.backups) {
             match (item, found.last_mut()) {
                 (DiffItem::Add((cluster, _), row), _) => {
                     let counts = now.bundle_counts(row);
-                    found.push((*cluster, StateUpdateKind::Point(row.clone(), counts)));
+                    found.push((*cluster, StateUpdateKind::Backup(row.clone(), counts)));
                 }
                 (
                     DiffItem::Remove((cluster, sequence), _),
-                    Some((last, StateUpdateKind::PointsRemoved(sequences))),
+                    Some((last, StateUpdateKind::BackupsRemoved(sequences))),
                 ) if last == cluster => sequences.push(*sequence),
                 (DiffItem::Remove((cluster, sequence), _), _) => {
-                    found.push((*cluster, StateUpdateKind::PointsRemoved(vec![*sequence])));
+                    found.push((*cluster, StateUpdateKind::BackupsRemoved(vec![*sequence])));
                 }
                 // Replacing the wrapped keys, or listing the same bundles differently, does not
                 // change the backup (B3).

@@ -10,7 +10,7 @@ use proto_types::{ClusterId, LogTime, Severity};
 use super::State;
 use crate::finding_kinds::CLOCK_JUMPED;
 use crate::levels::MANAGEMENT_LEVEL;
-use crate::model::{BackupGap, Cluster, FindingScope, PointRow, PrincipalId, ProofState};
+use crate::model::{BackupGap, BackupRow, Cluster, Completeness, FindingScope, PrincipalId};
 
 impl State {
     /// Returns the kinds of the critical findings of the fleet and its coordinators, sorted.
@@ -67,17 +67,19 @@ impl State {
                 .drill_interval_ms
                 .is_some_and(|interval_ms| self.is_drill_overdue(cluster, interval_ms, now)),
         };
-        let backups = self.points(&cluster.id).rev().map(|point| {
-            let proofs = point.proofs.iter();
+        let backups = self.backups(&cluster.id).rev().map(|backup| {
+            let source_statuses = backup.source_statuses.iter();
             BackupFacts {
-                sequence: point.sequence,
-                committed: point.committed,
-                is_empty: point.is_empty(),
-                sources: proofs.map(|it| (&*it.source, it.state == ProofState::Proved)).collect(),
+                sequence: backup.sequence,
+                committed: backup.committed,
+                is_empty: backup.is_empty(),
+                sources: source_statuses
+                    .map(|it| (&*it.source, it.state == Completeness::Complete))
+                    .collect(),
             }
         });
         let is_damaged =
-            |sequence| self.point(&cluster.id, sequence).is_none_or(|it| self.is_damaged(it));
+            |sequence| self.backup(&cluster.id, sequence).is_none_or(|it| self.is_damaged(it));
         verdict::evaluate(&facts, backups, is_damaged, now)
     }
 
@@ -86,8 +88,8 @@ impl State {
         self.evaluate_protection(cluster, &[], false, now).sources
     }
 
-    fn is_damaged(&self, point: &PointRow) -> bool {
-        self.bundles_of(point).any(|(_, row)| row.is_unreadable())
+    fn is_damaged(&self, backup: &BackupRow) -> bool {
+        self.bundles_of(backup).any(|(_, row)| row.is_unreadable())
     }
 
     /// Returns the clusters that have a damaged or unreadable backup.
@@ -121,19 +123,20 @@ impl State {
         has_damage: bool,
         since: LogTime,
     ) -> Vec<BackupGap> {
-        let (mut gaps, mut newer, mut run_end) = (Vec::new(), None::<&PointRow>, None);
-        for point in self.points(&cluster.id).rev() {
-            let child = newer.replace(point).filter(|newer| newer.parent == point.sequence);
-            let end = if point.is_empty() || (has_damage && self.is_damaged(point)) {
-                Some(*run_end.get_or_insert(child.unwrap_or(point).committed))
+        let (mut gaps, mut newer, mut run_end) = (Vec::new(), None::<&BackupRow>, None);
+        for backup in self.backups(&cluster.id).rev() {
+            let child = newer.replace(backup).filter(|newer| newer.parent == backup.sequence);
+            let end = if backup.is_empty() || (has_damage && self.is_damaged(backup)) {
+                Some(*run_end.get_or_insert(child.unwrap_or(backup).committed))
             } else {
                 run_end.take().filter(|_| child.is_some())
             };
             if let Some(end) = end.filter(|end| *end >= since) {
-                let source = point.proofs.first().map(|it| it.source.clone()).unwrap_or_default();
-                let duration_ms = end.millis_since(point.committed);
+                let source =
+                    backup.source_statuses.first().map(|it| it.source.clone()).unwrap_or_default();
+                let duration_ms = end.millis_since(backup.committed);
                 gaps.push(BackupGap { source, duration_ms, ended: Some(end) });
-            } else if point.committed < since {
+            } else if backup.committed < since {
                 break;
             }
         }

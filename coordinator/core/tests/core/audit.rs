@@ -9,8 +9,8 @@ use coordinator_core::limits::{
 use coordinator_core::{
     AcquireEpoch, Actor, ApplyResult, AuditCondition, AuditEntry, AuditHead, AuditSegment,
     AuditSender, AuditSubject, ChainError, ClearFinding, Command, ConfirmTime, Event, Field,
-    FindingKey, FindingScope, OperatorRole, Outcome, RaiseFinding, RaiseLevel, RecordEvent,
-    RecoverByForce, Refusal, Request, State, codec,
+    FindingKey, FindingScope, Outcome, RaiseFinding, RaiseLevel, RecordEvent, RecoverByForce,
+    Refusal, Request, State, UserRole, codec,
 };
 use proto_types::{Code, FleetId, Level, LogIndex, LogTime, NodeId, Severity};
 
@@ -24,8 +24,8 @@ fn via(actor: Actor) -> AuditSender {
     AuditSender { actor, certificate: Some([0xce; 32]), via: NodeId::new(2) }
 }
 
-fn operator(name: &str) -> AuditSender {
-    via(Actor::Operator { name: name.to_owned(), role: OperatorRole::Admin })
+fn user(name: &str) -> AuditSender {
+    via(Actor::User { name: name.to_owned(), role: UserRole::Admin })
 }
 
 fn agent(n: u8) -> AuditSender {
@@ -69,18 +69,18 @@ fn last(world: &CoreTestWorld) -> AuditEntry {
     entries(&world.state).pop().expect("an entry")
 }
 
-fn refusal(act: &str, code: &str, count: u64) -> Command {
+fn refusal(action: &str, code: &str, count: u64) -> Command {
     Command::RecordEvent(Box::new(RecordEvent {
-        act: act.to_owned(),
+        action: action.to_owned(),
         subject: AuditSubject::cluster(cluster(1)),
         refusal: code.to_owned(),
         count,
     }))
 }
 
-fn accepted(act: &str) -> Command {
+fn accepted(action: &str) -> Command {
     Command::RecordEvent(Box::new(RecordEvent {
-        act: act.to_owned(),
+        action: action.to_owned(),
         subject: AuditSubject::node(NodeId::new(2)).with_text("text"),
         refusal: String::new(),
         count: 1,
@@ -90,7 +90,7 @@ fn accepted(act: &str) -> Command {
 /// Returns sample requests for the golden file tests.
 pub(crate) fn requests() -> Vec<(String, Request)> {
     let senders = [
-        ("operator", operator("ann")),
+        ("operator", user("ann")),
         ("agent", agent(1)),
         ("coordinator", coordinator_sender()),
         ("token", AuditSender { certificate: None, ..via(Actor::Token([7; 8])) }),
@@ -103,7 +103,7 @@ pub(crate) fn requests() -> Vec<(String, Request)> {
         ("record_act", accepted("save-snapshot")),
         ("record_act-refused", refusal("get-status", "PERMISSION_DENIED", 12)),
     ];
-    let records = records.map(|(name, command)| (name.to_owned(), Some(operator("bob")), command));
+    let records = records.map(|(name, command)| (name.to_owned(), Some(user("bob")), command));
     let numbered = sent.chain(records).zip(4001..);
     numbered
         .map(|((name, sender, command), number)| {
@@ -117,7 +117,7 @@ pub(crate) fn requests() -> Vec<(String, Request)> {
 pub(crate) fn state() -> State {
     let mut world = world();
     for _ in 0..AUDIT_SEGMENT_ENTRIES {
-        send(&mut world, &operator("ann"), Command::ConfirmTime(ConfirmTime));
+        send(&mut world, &user("ann"), Command::ConfirmTime(ConfirmTime));
     }
     send(&mut world, &agent(1), accepted("some-act"));
     for _ in 0..3 {
@@ -130,14 +130,14 @@ pub(crate) fn state() -> State {
 fn audit_records_actor_action_time_and_index() {
     let mut world = world();
     world.now_ms += 5;
-    let applied = send(&mut world, &operator("ann"), register(2));
+    let applied = send(&mut world, &user("ann"), register(2));
     assert_eq!(applied.outcome, Outcome::ClusterRegistered { cluster: cluster(2) });
     assert_eq!(applied.events.last(), Some(&Event::Audited { number: 1, is_refused: false }));
     let expected = AuditEntry {
         number: 1,
         time: LogTime::from_millis(world.now_ms),
         index: LogIndex::new(world.index),
-        sender: operator("ann"),
+        sender: user("ann"),
         act: "register-cluster".to_owned(),
         subject: AuditSubject::cluster(cluster(2)).with_text("c2"),
         refusal: String::new(),
@@ -147,11 +147,11 @@ fn audit_records_actor_action_time_and_index() {
     // Reusing the name for another cluster is rejected, and the rejection is recorded.
     let Command::RegisterCluster(mut other) = register(3) else { unreachable!() };
     other.name = "c2".to_owned();
-    send(&mut world, &operator("eve"), Command::RegisterCluster(other));
+    send(&mut world, &user("eve"), Command::RegisterCluster(other));
     let refused = AuditEntry {
         number: 2,
         index: LogIndex::new(world.index),
-        sender: operator("eve"),
+        sender: user("eve"),
         refusal: Code::AlreadyExists.as_str().to_owned(),
         subject: AuditSubject::text("c2"),
         ..expected
@@ -185,7 +185,7 @@ fn audit_records_subjects_and_omits_bookkeeping() {
     let epoch = world.epoch(1);
     let upload = crate::scenario::lease(9);
     let acquire = AcquireEpoch { cluster: cluster(1), instance: instance(1) };
-    let point = AuditSubject { sequence: Some(seq(1)), ..AuditSubject::cluster(cluster(1)) };
+    let backup = AuditSubject { sequence: Some(seq(1)), ..AuditSubject::cluster(cluster(1)) };
     let of = AuditSubject::cluster(cluster(1));
     let steps: Vec<AuditStep> = vec![
         (
@@ -197,21 +197,17 @@ fn audit_records_subjects_and_omits_bookkeeping() {
         (
             agent(1),
             CommitDraft::first(&world, 1, upload).command(),
-            Some(("commit-point", point.clone())),
+            Some(("commit-point", backup.clone())),
         ),
         (
-            operator("ann"),
+            user("ann"),
             open_read(1, crate::scenario::lease(8), 1),
-            Some(("open-read-lease", point.with_text("restore"))),
+            Some(("open-read-lease", backup.with_text("restore"))),
         ),
         (agent(1), raise("store"), None),
         // Clearing a finding that does not exist is not recorded.
         (agent(1), clear("other"), None),
-        (
-            operator("ann"),
-            clear("store"),
-            Some(("clear-finding", of.with_text("key-missing store"))),
-        ),
+        (user("ann"), clear("store"), Some(("clear-finding", of.with_text("key-missing store")))),
         // A coordinator's own bookkeeping is not recorded.
         (coordinator_sender(), clear("store"), None),
         (
@@ -220,7 +216,7 @@ fn audit_records_subjects_and_omits_bookkeeping() {
             Some(("raise-level", AuditSubject::text("level 2"))),
         ),
         (
-            operator("ann"),
+            user("ann"),
             Command::ConfirmTime(ConfirmTime),
             Some(("confirm-time", AuditSubject::default())),
         ),
@@ -230,19 +226,19 @@ fn audit_records_subjects_and_omits_bookkeeping() {
         let before = world.state.audit().head().number;
         let applied = send(&mut world, &sender, command);
         assert!(applied.outcome.refusal().is_none(), "{name}: {:?}", applied.outcome);
-        let Some((act, subject)) = expected else {
+        let Some((action, subject)) = expected else {
             assert_eq!(world.state.audit().head().number, before, "{name} is no act");
             continue;
         };
         let entry = last(&world);
-        assert_eq!((&*entry.act, entry.subject, entry.sender), (act, subject, sender), "{name}");
+        assert_eq!((&*entry.act, entry.subject, entry.sender), (action, subject, sender), "{name}");
         assert_eq!((entry.number, entry.refusal, entry.count), (before + 1, String::new(), 1));
     }
 }
 
 #[test]
 fn audit_records_forced_recovery_without_a_certificate() {
-    let mut world = CoreTestWorld::with_first_point();
+    let mut world = CoreTestWorld::with_first_backup();
     world.voters = nodes(&[1]);
     let console = AuditSender {
         actor: Actor::Console(NodeId::new(1)),
@@ -390,7 +386,7 @@ fn audit_skips_duplicates_and_records_session_errors() {
     let mut ask = |number| {
         let request = Request {
             session: Some((session(1), number)),
-            sender: Some(operator("ann")),
+            sender: Some(user("ann")),
             ..world.request(register(2))
         };
         world.apply(&request);
@@ -477,7 +473,7 @@ fn audit_aggregate_overflow_loses_no_rejections() {
     for round in 0..2 {
         for kind in 0..kinds {
             world.now_ms += 1;
-            let sender = operator(&format!("op-{kind}"));
+            let sender = user(&format!("op-{kind}"));
             send(&mut world, &sender, refusal("get-status", "PERMISSION_DENIED", 1 + round));
         }
     }
@@ -494,18 +490,18 @@ fn audit_aggregate_overflow_loses_no_rejections() {
 #[test]
 fn audit_rejects_invalid_events_and_missing_senders() {
     let mut world = world();
-    let mut bad = |act: &str, code: &str, text: &str, count| {
+    let mut bad = |action: &str, code: &str, text: &str, count| {
         let command = Command::RecordEvent(Box::new(RecordEvent {
-            act: act.to_owned(),
+            action: action.to_owned(),
             subject: AuditSubject { text: text.to_owned(), ..AuditSubject::default() },
             refusal: code.to_owned(),
             count,
         }));
-        let applied = send(&mut world, &operator("ann"), command);
+        let applied = send(&mut world, &user("ann"), command);
         let refused = Outcome::Refused(Refusal::InvalidField { field: Field::AuditEvent });
-        assert_eq!(applied.outcome, refused, "{act:?} {code:?} {text:?} {count}");
+        assert_eq!(applied.outcome, refused, "{action:?} {code:?} {text:?} {count}");
     };
-    for (act, code, text, count) in [
+    for (action, code, text, count) in [
         ("", "", "", 1),
         ("Get-Status", "", "", 1),
         ("get status", "", "", 1),
@@ -517,7 +513,7 @@ fn audit_rejects_invalid_events_and_missing_senders() {
         ("get-status", "", "", 0),
         ("get-status", "", "", 2),
     ] {
-        bad(act, code, text, count);
+        bad(action, code, text, count);
     }
     let applied = world.run(accepted("get-status"));
     assert!(applied.outcome.refusal().is_some(), "the event has no actor");
@@ -527,7 +523,7 @@ fn audit_rejects_invalid_events_and_missing_senders() {
     assert!(text.starts_with("a \u{e9}") && text.len() <= 200 && text.len() > 197);
     let mut empty = CoreTestWorld::empty();
     empty.run(Command::RaiseLevel(RaiseLevel { to: Level::new(2) }));
-    let applied = send(&mut empty, &operator("ann"), accepted("get-status"));
+    let applied = send(&mut empty, &user("ann"), accepted("get-status"));
     assert_eq!(applied.outcome, Outcome::Refused(Refusal::FleetMissing));
     send(&mut empty, &coordinator_sender(), init_fleet());
     assert_eq!((&*last(&empty).act, last(&empty).number), ("init-fleet", 1));
@@ -542,7 +538,7 @@ fn audit_entries_are_bounded() {
         time: LogTime::from_millis(u64::MAX),
         index: LogIndex::new(u64::MAX),
         sender: AuditSender {
-            actor: Actor::Operator { name: "n".repeat(253), role: OperatorRole::Viewer },
+            actor: Actor::User { name: "n".repeat(253), role: UserRole::Viewer },
             certificate: Some([255; 32]),
             via: NodeId::new(u64::MAX),
         },
@@ -566,14 +562,14 @@ fn audit_entries_are_bounded() {
 fn before_the_first_segment() -> CoreTestWorld {
     let mut world = world();
     for _ in 1..AUDIT_SEGMENT_ENTRIES {
-        let applied = send(&mut world, &operator("ann"), Command::ConfirmTime(ConfirmTime));
+        let applied = send(&mut world, &user("ann"), Command::ConfirmTime(ConfirmTime));
         assert_eq!(applied.events.len(), 1, "{:?}", applied.events);
     }
     world
 }
 
 fn close(world: &mut CoreTestWorld) -> AuditSegment {
-    let applied = send(world, &operator("ann"), Command::ConfirmTime(ConfirmTime));
+    let applied = send(world, &user("ann"), Command::ConfirmTime(ConfirmTime));
     let closed = applied.events.into_iter().find_map(|event| match event {
         Event::AuditSegmentClosed { segment } => Some((*segment).clone()),
         _ => None,
@@ -632,7 +628,7 @@ fn audit_segment_corruption_is_detected() {
     // A forged entry produces a chain with a different end.
     let mut forged = AuditSegment::parse(&bytes).unwrap();
     let mut entry = codec::decode_audit_entry(&forged.entries[5]).unwrap();
-    entry.sender = operator("somebody-else");
+    entry.sender = user("somebody-else");
     forged.entries[5] = codec::encode_audit_entry(&entry).into();
     let refused = AuditSegment::decode(&forged.encode(), FLEET, end).unwrap_err();
     assert_eq!(refused, ChainError::Hash { number: 1024 });
@@ -647,7 +643,7 @@ fn audit_segment_corruption_is_detected() {
 fn audit_entries_in_state_must_match_the_head() {
     let mut world = world();
     for name in ["ann", "bob", "eve"] {
-        send(&mut world, &operator(name), Command::ConfirmTime(ConfirmTime));
+        send(&mut world, &user(name), Command::ConfirmTime(ConfirmTime));
     }
     let bytes = state_bytes(&world.state);
     let at = bytes.windows(3).position(|window| window == b"bob").unwrap();
@@ -662,11 +658,11 @@ fn audit_entries_in_state_must_match_the_head() {
 #[test]
 fn audit_after_restore_records_the_previous_log_head() {
     let mut old = world();
-    send(&mut old, &operator("ann"), register(2));
-    send(&mut old, &operator("ann"), register(3));
+    send(&mut old, &user("ann"), register(2));
+    send(&mut old, &user("ann"), register(3));
     let head = old.state.audit().head();
     let (mut new, finish) = crate::recovery::restore::ready(&old.state, &[1, 2, 9]);
-    send(&mut new, &operator("bob"), finish);
+    send(&mut new, &user("bob"), finish);
     let written = entries(&new.state);
     assert_eq!(written.len(), 1);
     assert_eq!((written[0].number, &*written[0].act), (1, "finish-restore"));

@@ -8,7 +8,7 @@ use coordinator_core::{
     AcquireEpoch, Actor, AnnounceObject, ApplyResult, AuditSender, BundleLocation, ClearFinding,
     Command, EndReadLease, EndUpload, Event, ExpireLeases, ExpireSessions, FindingKey,
     FindingScope, LogContext, MANAGEMENT_LEVEL, Outcome, RETENTION_LEVEL, RaiseFinding, RaiseLevel,
-    RecordHolders, RecordObjects, RemovePoints, RenewLease, Request, RetentionRule, SequenceRange,
+    RecordHolders, RecordObjects, RemoveBackups, RenewLease, Request, RetentionRule, SequenceRange,
     SetBundleLocation, State, TaskKind, TaskRef, UploadEnd, apply, codec, majority,
 };
 use proptest::prelude::{
@@ -210,7 +210,11 @@ fn command(world: &mut CoreTestWorld, action: &RandomAction) -> Option<Command> 
         RandomAction::Remove { n, first, more } => {
             let runs =
                 vec![SequenceRange { first: seq(first.into()), last: seq((first + more).into()) }];
-            Command::RemovePoints(RemovePoints { cluster: cluster(n), runs, verified: Vec::new() })
+            Command::RemoveBackups(RemoveBackups {
+                cluster: cluster(n),
+                runs,
+                verified: Vec::new(),
+            })
         }
         RandomAction::Task { n, step } => task_command(world, n, step),
         RandomAction::ClockBack { ms } => {
@@ -301,8 +305,8 @@ struct AppliedStep<'a> {
 impl AppliedStep<'_> {
     fn check(&self) {
         self.log_time_never_decreases();
-        self.committed_points_never_change();
-        self.points_are_a_chain();
+        self.committed_backups_never_change();
+        self.backups_are_a_chain();
         self.bundle_reference_counts_match();
         self.leases_match_events_and_pin_bundles();
         self.only_unused_objects_are_deleted();
@@ -312,7 +316,7 @@ impl AppliedStep<'_> {
         if let Outcome::Committed { cluster, sequence, .. } = self.applied.outcome
             && self.before.cluster(&cluster).is_some_and(|before| before.head.sequence < sequence)
         {
-            self.new_points_are_durable_and_decryptable(cluster, sequence);
+            self.new_backups_are_durable_and_decryptable(cluster, sequence);
         }
     }
 
@@ -322,24 +326,24 @@ impl AppliedStep<'_> {
     }
 
     /// Invariant B3, as far as it concerns the replicated state.
-    fn committed_points_never_change(&self) {
+    fn committed_backups_never_change(&self) {
         for n in [1, 2] {
-            for point in self.before.points(&cluster(n)) {
-                match self.after.point(&cluster(n), point.sequence) {
-                    Some(after) => assert_eq!(after, point),
-                    None => assert!(matches!(self.request.command, Command::RemovePoints(_))),
+            for backup in self.before.backups(&cluster(n)) {
+                match self.after.backup(&cluster(n), backup.sequence) {
+                    Some(after) => assert_eq!(after, backup),
+                    None => assert!(matches!(self.request.command, Command::RemoveBackups(_))),
                 }
             }
         }
     }
 
-    fn points_are_a_chain(&self) {
+    fn backups_are_a_chain(&self) {
         for n in [1, 2] {
             let mut before = (seq(0), LogTime::ZERO, LogIndex::new(0));
-            for point in self.after.points(&cluster(n)) {
-                assert!(point.parent >= before.0 && point.sequence == point.parent.next());
-                assert!(point.committed >= before.1 && point.index > before.2);
-                before = (point.sequence, point.committed, point.index);
+            for backup in self.after.backups(&cluster(n)) {
+                assert!(backup.parent >= before.0 && backup.sequence == backup.parent.next());
+                assert!(backup.committed >= before.1 && backup.index > before.2);
+                before = (backup.sequence, backup.committed, backup.index);
             }
             let head = self.after.cluster(&cluster(n)).unwrap().head;
             assert_eq!(head.sequence, before.0);
@@ -349,14 +353,14 @@ impl AppliedStep<'_> {
     fn bundle_reference_counts_match(&self) {
         let mut count: BTreeMap<BundleId, u64> = BTreeMap::new();
         for n in [1, 2] {
-            for point in self.after.points(&cluster(n)) {
-                for bundle in &point.needs {
+            for backup in self.after.backups(&cluster(n)) {
+                for bundle in &backup.needs {
                     *count.entry(*bundle).or_default() += 1;
                 }
             }
         }
         let rows: BTreeMap<BundleId, u64> =
-            self.after.bundles().map(|(id, row)| (*id, row.points)).collect();
+            self.after.bundles().map(|(id, row)| (*id, row.backups)).collect();
         assert_eq!(rows, count);
     }
 
@@ -389,8 +393,8 @@ impl AppliedStep<'_> {
         let doomed = |state: &State| state.objects_to_delete().collect::<BTreeSet<_>>();
         let (before, after) = (doomed(self.before), doomed(self.after));
         for (generation, bundle) in &after {
-            let of_point = self.after.bundle(bundle).and_then(|row| row.object);
-            assert_ne!(of_point, Some(*generation), "B2: {bundle}");
+            let of_backup = self.after.bundle(bundle).and_then(|row| row.object);
+            assert_ne!(of_backup, Some(*generation), "B2: {bundle}");
             assert!(!self.after.is_announced(*generation, bundle));
         }
         let reported_gone: BTreeSet<_> = match &self.request.command {
@@ -442,14 +446,14 @@ impl AppliedStep<'_> {
     }
 
     /// Invariants B1, B4 and E1.
-    fn new_points_are_durable_and_decryptable(
+    fn new_backups_are_durable_and_decryptable(
         &self,
         of: proto_types::ClusterId,
         at: proto_types::Sequence,
     ) {
-        let point = self.after.point(&of, at).unwrap();
+        let backup = self.after.backup(&of, at).unwrap();
         let mut encrypted_under = BTreeSet::<DekId>::new();
-        for (_, row) in self.after.bundles_of(point) {
+        for (_, row) in self.after.bundles_of(backup) {
             let have = row.holders.intersection(self.voters).count();
             let on_disks = have >= majority(self.voters.len());
             assert!(on_disks || row.object.is_some(), "B1");
@@ -458,9 +462,9 @@ impl AppliedStep<'_> {
                 encrypted_under.extend(&row.facts.dek_ids);
             }
         }
-        let held = &self.after.bundle(&point.key_bundle).unwrap().facts.dek_ids;
+        let held = &self.after.bundle(&backup.key_bundle).unwrap().facts.dek_ids;
         assert!(encrypted_under.is_subset(&held.iter().copied().collect()), "B4");
-        assert_eq!(point.epoch, self.before.cluster(&of).unwrap().epoch, "E1");
+        assert_eq!(backup.epoch, self.before.cluster(&of).unwrap().epoch, "E1");
     }
 }
 
@@ -565,7 +569,7 @@ fn random_actions_reach_commits_and_refusals() {
         for entry in &log {
             commits += usize::from(matches!(entry.applied.outcome, Outcome::Committed { .. }));
             refusals += usize::from(entry.applied.outcome.refusal().is_some());
-            if let Outcome::PointsRemoved { removed } = entry.applied.outcome {
+            if let Outcome::BackupsRemoved { removed } = entry.applied.outcome {
                 gone += removed;
             }
         }

@@ -6,15 +6,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use coordinator_core::{
-    AcquireEpoch, AddedBundle, AgentInstanceId, ApplyResult, ChangedContent, Cluster, Command,
-    CommitContent, CommitPoint, EndReadLease, InitFleet, LogContext, OpenReadLease, OpenUpload,
-    Outcome, PointRow, Proof, ProofState, RaiseLevel, ReadPurpose, RecoveryPublicKey, Refusal,
-    RegisterCluster, Request, State, VoterChangeRef, apply,
+    AcquireEpoch, AddedBundle, AgentInstanceId, ApplyResult, BackupRow, ChangedContent, Cluster,
+    Command, CommitBackup, CommitContent, Completeness, EndReadLease, InitFleet, LogContext,
+    OpenReadLease, OpenUpload, Outcome, RaiseLevel, ReadPurpose, RecoveryPublicKey, Refusal,
+    RegisterCluster, Request, SourceStatus, State, VoterChangeRef, apply,
 };
 use ed25519_dalek::{Signer, SigningKey};
 use proto_types::{
-    BundleFormat, BundleId, BundleKind, ClearHeader, ClusterId, DekId, Epoch, FleetId, Generation,
-    KeyFingerprint, LeaseId, LogIndex, LogTime, NodeId, PointStatement,
+    BackupStatement, BundleFormat, BundleId, BundleKind, ClearHeader, ClusterId, DekId, Epoch,
+    FleetId, Generation, KeyFingerprint, LeaseId, LogIndex, LogTime, NodeId,
     SUITE_AES256GCM_HKDF_SHA256, Sequence, SessionId, Severity, SigningPublicKey,
     header_signing_input,
 };
@@ -88,7 +88,7 @@ impl CoreTestWorld {
 
     /// Creates a fleet with the first backup of cluster 1: bundles `c1`, `m1`, `k1` and `w1` under
     /// DEK 1.
-    pub(crate) fn with_first_point() -> Self {
+    pub(crate) fn with_first_backup() -> Self {
         let mut world = Self::new();
         world.commit_first(1);
         world
@@ -175,8 +175,8 @@ impl CoreTestWorld {
         Command::EndVoterChange(self.change())
     }
 
-    pub(crate) fn head(&self, n: u8) -> Option<&PointRow> {
-        self.state.newest_point(&cluster(n))
+    pub(crate) fn head(&self, n: u8) -> Option<&BackupRow> {
+        self.state.newest_backup(&cluster(n))
     }
 
     pub(crate) fn epoch(&self, n: u8) -> Epoch {
@@ -274,7 +274,7 @@ pub(crate) struct DraftBundle {
 /// its key bundle and `w3` its wrapped keys. Labels of other clusters have a prefix, as in `2/c3`.
 #[derive(Clone)]
 pub(crate) struct CommitDraft {
-    pub(crate) commit: CommitPoint,
+    pub(crate) commit: CommitBackup,
     pub(crate) bundles: BTreeMap<String, DraftBundle>,
     pub(crate) dropped: Vec<BundleId>,
     pub(crate) manifest: BundleId,
@@ -294,7 +294,7 @@ impl CommitDraft {
         let manifest = head.map_or(BundleId::ZERO, |head| head.manifest);
         let key_bundle = head.map_or(BundleId::ZERO, |head| head.key_bundle);
         Self {
-            commit: CommitPoint {
+            commit: CommitBackup {
                 origin: None,
                 cluster: cluster(n),
                 epoch: world.epoch(n),
@@ -303,7 +303,7 @@ impl CommitDraft {
                 parent_manifest: manifest,
                 taken: LogTime::from_millis(world.now_ms.saturating_sub(1_000)),
                 content: CommitContent::Unchanged { signature: [0; 64] },
-                proofs: vec![proved("directory")],
+                source_statuses: vec![complete("directory")],
                 items: 7,
                 logical_bytes: 7_000,
             },
@@ -444,7 +444,7 @@ impl CommitDraft {
     }
 
     /// Builds the commit and signs its headers or statement.
-    pub(crate) fn build(&self) -> CommitPoint {
+    pub(crate) fn build(&self) -> CommitBackup {
         let mut commit = self.commit.clone();
         commit.content = match &self.statement_signer {
             None => CommitContent::Changed(ChangedContent {
@@ -455,7 +455,7 @@ impl CommitDraft {
                 wraps: self.wraps,
             }),
             Some(signer) => {
-                let statement = PointStatement {
+                let statement = BackupStatement {
                     fleet: FLEET,
                     cluster: commit.cluster,
                     lineage: 0,
@@ -473,7 +473,7 @@ impl CommitDraft {
     }
 
     pub(crate) fn command(&self) -> Command {
-        Command::CommitPoint(Box::new(self.build()))
+        Command::CommitBackup(Box::new(self.build()))
     }
 }
 
@@ -492,11 +492,11 @@ fn signed_bundle(draft: &DraftBundle) -> AddedBundle {
     }
 }
 
-pub(crate) fn proved(source: &str) -> Proof {
-    Proof { source: source.to_owned(), state: ProofState::Proved }
+pub(crate) fn complete(source: &str) -> SourceStatus {
+    SourceStatus { source: source.to_owned(), state: Completeness::Complete }
 }
 
-pub(crate) fn unproved(source: &str) -> Proof {
+pub(crate) fn incomplete(source: &str) -> SourceStatus {
     let reason = "nobody looked".to_owned();
-    Proof { source: source.to_owned(), state: ProofState::Unproved { reason } }
+    SourceStatus { source: source.to_owned(), state: Completeness::Incomplete { reason } }
 }

@@ -3,7 +3,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use coordinator_config::{SsoConfig, SsoGroup};
-use coordinator_core::OperatorRole;
+use coordinator_core::UserRole;
 use proto_types::LogTime;
 use ring::signature::{Ed25519KeyPair, KeyPair};
 use serde_json::{Value, json};
@@ -43,7 +43,7 @@ fn config() -> SsoConfig {
         redirect_port: 0,
         device_flow: true,
         lifetime_ms: 60_000,
-        groups: vec![group("admins", OperatorRole::Admin), group("staff", OperatorRole::Viewer)],
+        groups: vec![group("admins", UserRole::Admin), group("staff", UserRole::Viewer)],
     }
 }
 
@@ -118,7 +118,7 @@ fn user_info_supplies_the_groups_only_for_the_same_subject() {
 #[test]
 fn id_token_claims_are_checked() {
     use TokenError::{Audience, Expired, Issuer, MissingClaim, NoGroup, Nonce, NotYetValid};
-    let (admin, viewer) = (Ok(OperatorRole::Admin), Ok(OperatorRole::Viewer));
+    let (admin, viewer) = (Ok(UserRole::Admin), Ok(UserRole::Viewer));
     for (changes, expected) in [
         (json!({}), admin.clone()),
         (json!({"groups": "staff"}), viewer),

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use coordinator_core::finding_kinds::CATALOG_BEHIND;
 use coordinator_core::{
-    BUCKET_CHECKS_LEVEL, BundleLocation, CATALOG_LEVEL, CatalogRecord, FindingHandle, PointRow,
+    BUCKET_CHECKS_LEVEL, BackupRow, BundleLocation, CATALOG_LEVEL, CatalogRecord, FindingHandle,
     RecordExtent, RecordName, State, limits,
 };
 use futures::StreamExt;
@@ -78,8 +78,8 @@ impl BundleManager {
         for id in state.clusters().map(|cluster| cluster.id) {
             // The records of newer backups may be on their way.
             let due =
-                state.points(&id).rev().find(|it| now.millis_since(it.committed) > 3 * REWRITE_MS);
-            let is_listed = |it: &PointRow| {
+                state.backups(&id).rev().find(|it| now.millis_since(it.committed) > 3 * REWRITE_MS);
+            let is_listed = |it: &BackupRow| {
                 listed.get(&id).is_some_and(|(head, has_full)| *has_full && *head >= it.sequence)
             };
             if !due.is_none_or(is_listed) {

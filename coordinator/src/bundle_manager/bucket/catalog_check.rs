@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use coordinator_core::finding_kinds::CATALOG_AHEAD;
 use coordinator_core::{
-    CatalogMerge, CatalogRecord, Command, FindingHandle, PointRow, RecordName, State,
+    BackupRow, CatalogMerge, CatalogRecord, Command, FindingHandle, RecordName, State,
     UnknownBackups,
 };
 use futures::{StreamExt, TryStreamExt, stream};
@@ -128,7 +128,7 @@ impl BundleManager {
         &self,
         state: &State,
         cluster: ClusterId,
-        known: Option<&PointRow>,
+        known: Option<&BackupRow>,
         until: LogTime,
     ) -> Result<bool, ApiError> {
         if self.knows_catalog_of(state, cluster) {

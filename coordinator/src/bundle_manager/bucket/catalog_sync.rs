@@ -8,8 +8,8 @@ use std::sync::atomic::Ordering;
 
 use coordinator_core::finding_kinds::{BUCKET_UNREACHABLE, CATALOG_BEHIND};
 use coordinator_core::{
-    BUCKET_CHECKS_LEVEL, BundleLocation, CATALOG_LEVEL, Cluster, FindingHandle, FindingScope,
-    PointRow, PrincipalId, RECOVERY_LEVEL, RecordExtent, RecordName, State,
+    BUCKET_CHECKS_LEVEL, BackupRow, BundleLocation, CATALOG_LEVEL, Cluster, FindingHandle,
+    FindingScope, PrincipalId, RECOVERY_LEVEL, RecordExtent, RecordName, State,
 };
 use futures::StreamExt;
 use proto::ApiError;
@@ -45,11 +45,11 @@ impl Fingerprint {
             state.principal(&PrincipalId::Agent(cluster.id)).map(|row| (row.least, row.issued));
         (state.location().changed.get(), cluster.lineage, agent).hash(&mut urgent);
         let mut wraps = BundleId::ZERO;
-        for point in state.points(&cluster.id) {
-            if point.sequence <= head {
-                (point.sequence.get(), point.committed.as_millis()).hash(&mut routine);
+        for backup in state.backups(&cluster.id) {
+            if backup.sequence <= head {
+                (backup.sequence.get(), backup.committed.as_millis()).hash(&mut routine);
             }
-            if std::mem::replace(&mut wraps, point.wraps) != wraps {
+            if std::mem::replace(&mut wraps, backup.wraps) != wraps {
                 wraps.hash(&mut urgent);
             }
         }
@@ -79,14 +79,14 @@ struct WrittenRecord {
 
 impl WrittenRecord {
     /// Returns the backups that are newer than this record, newest first.
-    fn successors<'a>(&'a self, state: &'a State) -> impl Iterator<Item = &'a PointRow> {
-        state.points(&self.name.cluster).rev().take_while(|it| it.sequence > self.name.head)
+    fn successors<'a>(&'a self, state: &'a State) -> impl Iterator<Item = &'a BackupRow> {
+        state.backups(&self.name.cluster).rev().take_while(|it| it.sequence > self.name.head)
     }
 
     /// Returns whether a few new backups, which have head records, are the only changes since.
     fn lacks_only_heads(&self, state: &State, cluster: &Cluster) -> bool {
         self.successors(state).nth(HEADS_MAX).is_none()
-            && self.successors(state).all(|it| state.point(&cluster.id, it.parent).is_some())
+            && self.successors(state).all(|it| state.backup(&cluster.id, it.parent).is_some())
             && Fingerprint::of(state, cluster, self.name.head) == self.fingerprint
     }
 }
@@ -291,9 +291,9 @@ impl CatalogSync {
             {
                 tracing::warn!(event = "catalog_damaged", cluster = %id, "catalog records were overwritten or deleted; check who can write to the bucket");
             }
-            let is_unlisted = |point: &&PointRow| {
+            let is_unlisted = |backup: &&BackupRow| {
                 let mut candidates = if errors.contains_key(&id) { &listed } else { &own }.iter();
-                !candidates.any(|name| name.head == point.sequence && !checks.is_damaged(name))
+                !candidates.any(|name| name.head == backup.sequence && !checks.is_damaged(name))
             };
             let due_ms = match last.filter(|last| last.fingerprint.urgent == fingerprint.urgent) {
                 None => now_ms,
@@ -308,7 +308,7 @@ impl CatalogSync {
                 },
             };
             if due_ms <= now_ms {
-                lacking.push(state.newest_point(&id).filter(is_unlisted).map(|_| id));
+                lacking.push(state.newest_backup(&id).filter(is_unlisted).map(|_| id));
                 due.push((id, own));
             } else {
                 next_round_ms = next_round_ms.min(due_ms);

@@ -70,7 +70,7 @@ impl Drop for BundleDeletionPermit {
 
 fn deletes_bundles(command: &Command) -> bool {
     match command {
-        Command::PerformChange(_) | Command::RemovePoints(_) => true,
+        Command::PerformChange(_) | Command::RemoveBackups(_) => true,
         Command::Keys(command) => matches!(**command, KeysCommand::ReplaceWraps(_)),
         _ => false,
     }

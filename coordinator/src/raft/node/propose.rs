@@ -112,7 +112,7 @@ impl RaftNode {
             error
         };
         let taking = self.deletion_permit(&request.command).map_err(not_proposed)?;
-        if matches!(&request.command, Command::CommitPoint(point) if point.inline_bytes() > 0) {
+        if matches!(&request.command, Command::CommitBackup(backup) if backup.inline_bytes() > 0) {
             self.peer_heartbeat.require_disk_space_on_all().map_err(not_proposed)?;
         }
         let (time, bytes) = self.entry(request).await.map_err(not_proposed)?;

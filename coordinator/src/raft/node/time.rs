@@ -37,7 +37,7 @@ impl RaftNode {
         let state = self.published.borrow().state.clone();
         let time = self.peer_heartbeat.stamp(state.level(), state.log_time()).await;
         let confirms = matches!(command, Command::ConfirmTime(_));
-        if !confirms && !matches!(command, Command::CommitPoint(_)) {
+        if !confirms && !matches!(command, Command::CommitBackup(_)) {
             return Ok(time);
         }
         let (view, voters) = (self.published.borrow().clone(), self.membership().voters);

@@ -279,7 +279,7 @@ mod tests {
             holders: BTreeSet::new(),
             in_log: false,
             read_fails: false,
-            points: 1,
+            backups: 1,
             object: None,
         };
         let rows = [

@@ -1,8 +1,8 @@
 //! Handler for `CommitPoint`: validates the content of a new backup and commits it.
 
 use coordinator_core::{
-    AddedBundle, CLUSTER_UIDS_LEVEL, ChangedContent, Command, CommitContent, CommitOrigin,
-    CommitPoint, MANAGEMENT_LEVEL, Outcome, RecordClusterUids, is_uid,
+    AddedBundle, CLUSTER_UIDS_LEVEL, ChangedContent, Command, CommitBackup, CommitContent,
+    CommitOrigin, MANAGEMENT_LEVEL, Outcome, RecordClusterUids, is_uid,
 };
 use proto::{ApiError, v1};
 use proto_types::{
@@ -32,7 +32,7 @@ impl BackupService {
             convert::bundle_id(&message.parent_manifest_id, "parent_manifest_id")?
         };
         self.record_uids(cluster, &message.kube_system_uids).await;
-        let command = Command::CommitPoint(Box::new(CommitPoint {
+        let command = Command::CommitBackup(Box::new(CommitBackup {
             origin: self.origin(&message).await?,
             cluster,
             epoch: Epoch::new(message.epoch),
@@ -41,7 +41,11 @@ impl BackupService {
             parent_manifest,
             taken: LogTime::from_millis(message.taken_ms),
             content: self.content(cluster, lease, message.content).await?,
-            proofs: message.proofs.into_iter().map(convert::proof_row).collect::<Result<_, _>>()?,
+            source_statuses: message
+                .proofs
+                .into_iter()
+                .map(convert::source_status_row)
+                .collect::<Result<_, _>>()?,
             items: message.items,
             logical_bytes: message.logical_bytes,
         }));
@@ -58,11 +62,11 @@ impl BackupService {
         let state = &view.state;
         let row = state.cluster(&cluster).ok_or_else(|| missing_after_write_error("cluster"))?;
         // A retried commit can arrive after newer backups have replaced this one.
-        let point = state.point(&cluster, sequence).ok_or_else(|| {
+        let backup = state.backup(&cluster, sequence).ok_or_else(|| {
             let message = format!("backup {sequence} was committed, but has since been pruned");
             ApiError::new(Code::PointNotFound, message)
         })?;
-        telemetry::point_committed(cluster, sequence, point.stored_bytes_added);
+        telemetry::backup_committed(cluster, sequence, backup.stored_bytes_added);
         self.0.bundle_manager.write_head_record(&view, cluster).await;
         // Only a recovery that claims the bucket after this check is certain to find the record.
         self.0.bundle_manager.confirm_commit_allowed().await?;
@@ -70,9 +74,9 @@ impl BackupService {
         Ok(v1::CommitPointResponse {
             point: Some(convert::with_bucket_seen_time(
                 state,
-                point,
+                backup,
                 &look,
-                convert::point_with_bundles(state, point, row),
+                convert::backup_with_bundles(state, backup, row),
             )),
             key_orders: Some(keys::orders(state.key_orders(&cluster))),
             recovery_generation: u32::try_from(generation).unwrap_or(u32::MAX),
@@ -109,7 +113,7 @@ impl BackupService {
         message: &v1::CommitPointRequest,
     ) -> Result<Option<CommitOrigin>, ApiError> {
         let tasks = message.tasks.iter().take(coordinator_core::limits::OPEN_RUNS_PER_CLUSTER_MAX);
-        let sources = message.proofs.iter().map(|proof| &proof.source);
+        let sources = message.proofs.iter().map(|status| &status.source);
         let origin = CommitOrigin {
             is_requested: message.requested,
             tasks: tasks.copied().map(LogIndex::new).collect(),
@@ -129,7 +133,7 @@ impl BackupService {
         let state = self.0.raft.local().state;
         let head = state.cluster(&cluster).map(|row| row.head.sequence);
         let lost =
-            head.and_then(|head| state.point(&cluster, head)).map(|row| state.absent_of(row));
+            head.and_then(|head| state.backup(&cluster, head)).map(|row| state.absent_of(row));
         match lost {
             Some(lost) if lost > 0 && error.code() == Code::BundleNotDurable => ApiError::new(
                 Code::StaleHead,

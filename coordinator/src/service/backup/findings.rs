@@ -50,12 +50,12 @@ impl BackupService {
                 .map(|loss| v1::Loss { scope: Default::default(), ..loss }),
             ..v1::Finding::default()
         });
-        let holds_points = view.state.level() >= PROTECTION_LEVEL;
+        let holds_backups = view.state.level() >= PROTECTION_LEVEL;
         let records_losses = view.state.level() >= LOSS_LEVEL;
         let answer = v1::ReportFindingsResponse {
             answered: message.ask,
             standing: standing.collect(),
-            holds_points,
+            holds_points: holds_backups,
             records_losses,
         };
         let key = |finding: &v1::Finding| FindingKey {
@@ -70,7 +70,7 @@ impl BackupService {
         }
         let mut raise = Vec::with_capacity(message.raise.len());
         for finding in message.raise {
-            let held = finding.held_points.iter().filter(|_| holds_points);
+            let held = finding.held_points.iter().filter(|_| holds_backups);
             raise.push(Command::RaiseFinding(RaiseFinding {
                 held: held.take(limits::HELD_PER_FINDING_MAX).copied().map(Sequence::new).collect(),
                 key: key(&finding),

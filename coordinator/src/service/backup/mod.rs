@@ -62,8 +62,8 @@ impl BackupService {
             recovery_hpke: convert::bytes_of(&recovery.hpke),
             recovery_signing: convert::bytes_of(&recovery.signing),
             head: state
-                .point(&cluster, row.head.sequence)
-                .map(|point| convert::point_with_bundles(state, point, row)),
+                .backup(&cluster, row.head.sequence)
+                .map(|backup| convert::backup_with_bundles(state, backup, row)),
             former_recovery_keys: super::keys::former_recovery_keys(state, &self.0.config),
             key_orders: Some(super::keys::orders(state.key_orders(&cluster))),
             key_bundles_owed: if state.is_rotating() {

@@ -22,10 +22,10 @@ impl ServiceContext {
     ) -> Result<v1::GetAuthorityResponse, ApiError> {
         let view = self.initialized().await?;
         let state = &view.state;
-        let is_operator =
-            caller.operator("view the progress of the CA rotation", Role::Viewer).is_ok();
+        let is_user =
+            caller.require_user("view the progress of the CA rotation", Role::Viewer).is_ok();
         let uses_bucket = state.location().to == BundleLocation::Bucket;
-        let bucket = self.bucket_address.clone().filter(|_| is_operator && uses_bucket);
+        let bucket = self.bucket_address.clone().filter(|_| is_user && uses_bucket);
         let (Some(authority), Some(_)) = (&self.authority, state.authority()) else {
             return Ok(v1::GetAuthorityResponse { bucket, ..Default::default() });
         };
@@ -39,7 +39,7 @@ impl ServiceContext {
             ended: row.ended,
             since_ms,
         });
-        let left = if is_operator { self.principals_on_previous_ca() } else { Vec::new() };
+        let left = if is_user { self.principals_on_previous_ca() } else { Vec::new() };
         let left = left.into_iter().map(|party| (list::place(&party), party));
         let page = Paginator::or_all(request)?.paginate(left, |party| party);
         Ok(v1::GetAuthorityResponse {
@@ -78,7 +78,7 @@ impl ServiceContext {
                 name: state.cluster(&cluster).map(|row| row.name.clone()).unwrap_or_default(),
                 ..Default::default()
             },
-            PrincipalId::Operator(name) => {
+            PrincipalId::User(name) => {
                 v1::PartyCertificate { kind: "operator".to_owned(), name, ..Default::default() }
             }
         };
@@ -86,7 +86,7 @@ impl ServiceContext {
         let is_visible = |party: &PrincipalId| match party {
             PrincipalId::Coordinator(_) => true,
             PrincipalId::Agent(cluster) => !cluster_limit::hides(state, user.as_deref(), cluster),
-            PrincipalId::Operator(name) => {
+            PrincipalId::User(name) => {
                 cluster_limit::current(state).is_none() || user.as_ref() == Some(name)
             }
         };

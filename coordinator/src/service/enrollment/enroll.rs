@@ -5,8 +5,8 @@
 //! get the same error.
 
 use coordinator_core::{
-    Actor, AuditSender, Command, EnrollGrant, EnrollmentStatus, OperatorRole, Outcome, PrincipalId,
-    RedeemEnrolToken, Refusal, State,
+    Actor, AuditSender, Command, EnrollGrant, EnrollmentStatus, Outcome, PrincipalId,
+    RedeemEnrollToken, Refusal, State, UserRole,
 };
 use proto::authority::{CertificateTerms, requested_key};
 use proto::identity::{Identity, Principal, Role};
@@ -22,7 +22,7 @@ use crate::service::ServiceContext;
 use crate::service::request::convert;
 
 fn token_refused_error() -> ApiError {
-    let refusal = Refusal::EnrolTokenRefused;
+    let refusal = Refusal::EnrollTokenRefused;
     ApiError::new(refusal.code(), refusal.to_string())
 }
 
@@ -137,8 +137,8 @@ impl JoinService {
         let grant = &state.enroll_token(&token).ok_or_else(token_refused_error)?.grant;
         // An agent must not redeem a user's token or vice versa, because it would get a different
         // identity than it expects.
-        let is_operator = matches!(grant, EnrollGrant::Operator { .. });
-        if is_operator != (signing_key == SigningPublicKey::ZERO) {
+        let is_user = matches!(grant, EnrollGrant::User { .. });
+        if is_user != (signing_key == SigningPublicKey::ZERO) {
             return Err(convert::invalid(
                 "signing_key: required for agents and not allowed for users; run the command that \
                  was printed with the token",
@@ -166,15 +166,15 @@ impl JoinService {
         let signing_key = registered.unwrap_or(signing_key);
         let candidate = ClusterId::random(&*shared.env.random);
         let life_ms = match grant {
-            EnrollGrant::Operator { name, role, .. } => {
-                let party = Principal::Operator { name: name.clone(), role: role_of(*role) };
+            EnrollGrant::User { name, role, .. } => {
+                let party = Principal::User { name: name.clone(), role: role_of(*role) };
                 shared.config.certificates.life_ms(&party)
             }
             EnrollGrant::Cluster { .. } | EnrollGrant::Clusters { .. } => {
                 shared.config.certificates.life_ms(&Principal::Agent(candidate))
             }
         };
-        let command = Command::RedeemEnrolToken(Box::new(RedeemEnrolToken {
+        let command = Command::RedeemEnrollToken(Box::new(RedeemEnrollToken {
             token,
             key,
             name: message.name.clone(),
@@ -186,13 +186,11 @@ impl JoinService {
         let mut request = core_request(None, command);
         request.sender = Some(sender);
         match shared.propose_checked(request).await? {
-            Outcome::EnrolmentPending { cluster } => Ok(EnrollmentStatus::Waits { cluster }),
+            Outcome::EnrollmentPending { cluster } => Ok(EnrollmentStatus::Waits { cluster }),
             Outcome::Enrolled { cluster, generation } => {
                 let party = match (cluster, grant) {
                     (Some(cluster), _) => PrincipalId::Agent(cluster),
-                    (None, EnrollGrant::Operator { name, .. }) => {
-                        PrincipalId::Operator(name.clone())
-                    }
+                    (None, EnrollGrant::User { name, .. }) => PrincipalId::User(name.clone()),
                     (None, _) => return Err(crate::service::missing_after_write_error("token")),
                 };
                 Ok(EnrollmentStatus::Done { party, generation })
@@ -220,7 +218,7 @@ impl JoinService {
         tracing::info!(event = "enrolled", party = %identity.party, generation, "client enrolled");
         let (cluster_id, role) = match &identity.party {
             Principal::Agent(cluster) => (convert::bytes_of(cluster.as_bytes()), String::new()),
-            Principal::Operator { role, .. } => (Default::default(), role.as_str().to_owned()),
+            Principal::User { role, .. } => (Default::default(), role.as_str().to_owned()),
             Principal::Coordinator(_) => {
                 return Err(crate::service::missing_after_write_error("token"));
             }
@@ -251,11 +249,11 @@ impl JoinService {
     }
 }
 
-pub(crate) const fn role_of(role: OperatorRole) -> Role {
+pub(crate) const fn role_of(role: UserRole) -> Role {
     match role {
-        OperatorRole::Viewer => Role::Viewer,
-        OperatorRole::Operator => Role::Operator,
-        OperatorRole::Admin => Role::Admin,
+        UserRole::Viewer => Role::Viewer,
+        UserRole::Operator => Role::Operator,
+        UserRole::Admin => Role::Admin,
     }
 }
 
@@ -276,13 +274,13 @@ fn enrolled_principal(
                 signing_key: Some(row.signing_key),
             })
         }
-        PrincipalId::Operator(name) => {
+        PrincipalId::User(name) => {
             let row = state
                 .principal(party)
                 .ok_or_else(|| crate::service::missing_after_write_error("operator"))?;
             let role =
                 role_of(row.role.ok_or_else(|| crate::service::missing_after_write_error("role"))?);
-            let party = Principal::Operator { name: name.clone(), role };
+            let party = Principal::User { name: name.clone(), role };
             Ok(EnrolledPrincipal { party, name: name.clone(), generation, signing_key: None })
         }
         PrincipalId::Coordinator(_) => Err(crate::service::missing_after_write_error("token")),

@@ -62,7 +62,7 @@ impl ServiceContext {
                 node.map(|(_, member)| member.name.clone()).unwrap_or_default()
             }
             PrincipalId::Agent(id) => state.cluster(id).map(|c| c.name.clone()).unwrap_or_default(),
-            PrincipalId::Operator(name) => name.clone(),
+            PrincipalId::User(name) => name.clone(),
         };
         // A limited user sees the agents within the limit, and no user but themselves.
         let (is_limited, user) =
@@ -70,14 +70,14 @@ impl ServiceContext {
         let is_all = choice.is_all() && !is_limited;
         let parties = state.principals().filter(|(party, _)| match party {
             PrincipalId::Agent(id) => state.cluster(id).map_or(is_all, |row| choice.matches(row)),
-            PrincipalId::Operator(name) if user.as_ref() == Some(name) => choice.is_all(),
-            PrincipalId::Coordinator(_) | PrincipalId::Operator(_) => is_all,
+            PrincipalId::User(name) if user.as_ref() == Some(name) => choice.is_all(),
+            PrincipalId::Coordinator(_) | PrincipalId::User(_) => is_all,
         });
         let parties = parties.map(|(party, row)| {
             let (kind, node_id, cluster) = match party {
                 PrincipalId::Coordinator(node) => ("coordinator", node.get(), None),
                 PrincipalId::Agent(cluster) => ("agent", 0, Some(cluster)),
-                PrincipalId::Operator(_) => ("operator", 0, None),
+                PrincipalId::User(_) => ("operator", 0, None),
             };
             v1::PartyCertificate {
                 kind: kind.to_owned(),
@@ -94,13 +94,13 @@ impl ServiceContext {
                 since_ms: row.since.as_millis(),
                 ends_ms: row.ends.as_millis(),
                 sso_identity: match party {
-                    PrincipalId::Operator(name) => {
+                    PrincipalId::User(name) => {
                         state.sso_user(name).map(|user| user.identity.clone()).unwrap_or_default()
                     }
                     PrincipalId::Coordinator(_) | PrincipalId::Agent(_) => String::new(),
                 },
                 cluster_limit: match party {
-                    PrincipalId::Operator(name) => cluster_limit::text(state, name),
+                    PrincipalId::User(name) => cluster_limit::text(state, name),
                     PrincipalId::Coordinator(_) | PrincipalId::Agent(_) => String::new(),
                 },
             }
@@ -147,7 +147,7 @@ fn open_tokens(state: &State, now: LogTime) -> Vec<v1::OpenToken> {
                 message.cluster.clone_from(name);
                 message.labels = labels.clone().into_iter().collect();
             }
-            EnrollGrant::Operator { name, role, .. } => {
+            EnrollGrant::User { name, role, .. } => {
                 message.operator.clone_from(name);
                 message.cluster_limit = cluster_limit::text(state, name);
                 message.role = role.as_str().to_owned();

@@ -9,8 +9,8 @@ mod list;
 mod sso_login;
 
 use coordinator_core::{
-    ClusterLimit, Command, CreateEnrolToken, DecideEnrolment, EnrollGrant, OperatorRole, Outcome,
-    PrincipalId, RecordCertificate, RevokeEnrollToken, RevokeParty, SetClusterLimit, State,
+    ClusterLimit, Command, CreateEnrollToken, DecideEnrollment, EnrollGrant, Outcome, PrincipalId,
+    RecordCertificate, RevokeEnrollToken, RevokeParty, SetClusterLimit, State, UserRole,
 };
 use proto::authority::{CertificateTerms, certificate_digest};
 use proto::identity::{Identity, Role};
@@ -29,8 +29,8 @@ use crate::raft::core_request;
 
 pub(crate) struct EnrollmentService(pub(crate) ServiceContext);
 
-fn role_of(word: &str) -> Result<OperatorRole, ApiError> {
-    [OperatorRole::Viewer, OperatorRole::Operator, OperatorRole::Admin]
+fn role_of(word: &str) -> Result<UserRole, ApiError> {
+    [UserRole::Viewer, UserRole::Operator, UserRole::Admin]
         .into_iter()
         .find(|role| role.as_str() == word)
         .ok_or_else(|| convert::invalid("role: expected viewer, operator or admin"))
@@ -49,7 +49,7 @@ fn grant_of(message: &v1::CreateEnrolTokenRequest, id: ClusterId) -> Result<Enro
             labels,
             again: message.again,
         }),
-        ("", name) => Ok(EnrollGrant::Operator {
+        ("", name) => Ok(EnrollGrant::User {
             name: name.to_owned(),
             role: role_of(&message.role)?,
             again: message.again,
@@ -79,14 +79,14 @@ impl ServiceContext {
         if let Ok(known) = selection::cluster(&state, &message.cluster) {
             message.cluster.clone_from(&known.name);
         }
-        let command = Command::CreateEnrolToken(Box::new(CreateEnrolToken {
+        let command = Command::CreateEnrollToken(Box::new(CreateEnrollToken {
             token,
             grant: grant_of(&message, ClusterId::random(&*self.env.random))?,
             count: message.count,
             ttl_ms: message.ttl_ms,
         }));
         let (cluster, expires) = match self.write(message.write_id.as_ref(), command).await? {
-            Outcome::EnrolTokenCreated { cluster, expires } => (cluster, expires),
+            Outcome::EnrollTokenCreated { cluster, expires } => (cluster, expires),
             outcome => return Err(super::unexpected(&outcome)),
         };
         let root =
@@ -123,7 +123,7 @@ impl ServiceContext {
             (name, "", false) if !name.is_empty() => {
                 PrincipalId::Agent(selection::cluster(&state, name)?.id)
             }
-            ("", name, false) if !name.is_empty() => PrincipalId::Operator(name.to_owned()),
+            ("", name, false) if !name.is_empty() => PrincipalId::User(name.to_owned()),
             _ => {
                 return Err(convert::invalid(
                     "specify exactly one of cluster, operator and token_hash",
@@ -290,7 +290,7 @@ impl EnrollmentService {
         &self,
         request: Request<v1::ListEnrolmentsRequest>,
     ) -> Result<v1::ListEnrolmentsResponse, ApiError> {
-        self.0.caller(&request)?.operator("list enrolled users and agents", Role::Viewer)?;
+        self.0.caller(&request)?.require_user("list enrolled users and agents", Role::Viewer)?;
         self.0.list_enrollments(request.get_ref()).await
     }
 
@@ -310,9 +310,9 @@ impl EnrollmentService {
             }
         };
         let command =
-            Command::DecideEnrolment(DecideEnrolment { cluster, approve: message.approve });
+            Command::DecideEnrollment(DecideEnrollment { cluster, approve: message.approve });
         match self.0.write(message.write_id.as_ref(), command).await? {
-            Outcome::EnrolmentDecided { .. } => Ok(v1::DecideEnrolmentResponse {}),
+            Outcome::EnrollmentDecided { .. } => Ok(v1::DecideEnrolmentResponse {}),
             outcome => Err(super::unexpected(&outcome)),
         }
     }
@@ -329,7 +329,7 @@ impl EnrollmentService {
         &self,
         request: Request<v1::SetClusterLimitRequest>,
     ) -> Result<v1::SetClusterLimitResponse, ApiError> {
-        self.0.caller(&request)?.operator("set a user's cluster limit", Role::Admin)?;
+        self.0.caller(&request)?.require_user("set a user's cluster limit", Role::Admin)?;
         let v1::SetClusterLimitRequest { write_id, user, selector, remove, unlisted } =
             request.into_inner();
         if remove != selector.is_empty() {
@@ -363,7 +363,7 @@ impl EnrollmentService {
         &self,
         request: Request<v1::SucceedAuthorityRequest>,
     ) -> Result<v1::SucceedAuthorityResponse, ApiError> {
-        self.0.caller(&request)?.operator("rotate the CA", Role::Admin)?;
+        self.0.caller(&request)?.require_user("rotate the CA", Role::Admin)?;
         self.0.succeed_authority(request.into_inner()).await
     }
 
@@ -371,7 +371,7 @@ impl EnrollmentService {
         &self,
         request: Request<v1::EndAuthorityRequest>,
     ) -> Result<v1::EndAuthorityResponse, ApiError> {
-        self.0.caller(&request)?.operator("retire a CA", Role::Admin)?;
+        self.0.caller(&request)?.require_user("retire a CA", Role::Admin)?;
         self.0.end_authority(request.into_inner()).await
     }
 }

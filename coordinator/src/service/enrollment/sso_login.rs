@@ -98,7 +98,7 @@ impl JoinService {
         let ends =
             begins.plus_millis(config.lifetime_ms).min(authority.intermediate().expires_at());
         let (name, role) = (state.sso_name(&token.subject, &token.identity), token.group.role);
-        AuditContext::set_sender(sender(Actor::Operator { name, role }));
+        AuditContext::set_sender(sender(Actor::User { name, role }));
         let command = Command::SsoLogin(Box::new(SsoLogin {
             subject: token.subject,
             identity: token.identity.clone(),
@@ -120,13 +120,13 @@ impl JoinService {
             return Err(refusal_error(&AccessProblem::SsoTokenUsed.into()));
         }
         shared.learn_missing_addresses().await;
-        let party = Principal::Operator { name: name.clone(), role: role_of(role) };
+        let party = Principal::User { name: name.clone(), role: role_of(role) };
         let user = EnrolledPrincipal { party, name, generation, signing_key: None };
         let life_ms = ends.millis_since(begins);
-        let enrolment =
+        let enrollment =
             self.enrolled_response(authority, user, &message.request, begins, life_ms)?;
         Ok(v1::SsoLoginResponse {
-            enrolment: Some(enrolment),
+            enrolment: Some(enrollment),
             ends_ms: ends.as_millis(),
             identity: token.identity,
             cluster_limit: token.group.limit.map(|limit| limit.to_string()).unwrap_or_default(),

@@ -28,7 +28,7 @@ pub(crate) fn stored_bytes_by_cluster(state: &State) -> BTreeMap<ClusterId, u64>
 
 /// Returns the commit time of the cluster's newest complete backup, or 0 if there is none.
 fn last_complete_backup_ms(state: &State, cluster: &Cluster) -> u64 {
-    state.newest_proved_point(&cluster.id).map_or(0, |point| point.committed.as_millis())
+    state.newest_complete_backup(&cluster.id).map_or(0, |backup| backup.committed.as_millis())
 }
 
 fn cluster_sort_key(
@@ -99,19 +99,20 @@ pub(crate) fn status(
     stored: &BTreeMap<ClusterId, u64>,
     StatusInputs { look, fleet_findings, aged, now }: &StatusInputs,
 ) -> v1::ClusterStatus {
-    let point =
-        |row| convert::with_bucket_seen_time(state, row, look, convert::point(state, row, cluster));
-    let newest_proved = state.newest_proved_point(&cluster.id).map(point);
+    let backup = |row| {
+        convert::with_bucket_seen_time(state, row, look, convert::backup(state, row, cluster))
+    };
+    let newest_complete = state.newest_complete_backup(&cluster.id).map(backup);
     let is_unchecked =
-        newest_proved.as_ref().is_some_and(|it| it.bucket_bundles > 0 && it.bucket_seen_ms == 0);
+        newest_complete.as_ref().is_some_and(|it| it.bucket_bundles > 0 && it.bucket_seen_ms == 0);
     let fleet_findings: Vec<&str> = fleet_findings.iter().map(String::as_str).collect();
     let evaluation = aged.evaluate_protection(cluster, &fleet_findings, is_unchecked, *now);
     v1::ClusterStatus {
         verdict: Some(evaluation.verdict.into()),
         cluster: Some(convert::cluster(state, cluster)),
-        newest: state.newest_point(&cluster.id).map(point),
-        newest_proved,
-        points: state.points(&cluster.id).count() as u64,
+        newest: state.newest_backup(&cluster.id).map(backup),
+        newest_proved: newest_complete,
+        points: state.backups(&cluster.id).count() as u64,
         stored_bytes: stored.get(&cluster.id).copied().unwrap_or_default(),
     }
 }
@@ -124,8 +125,8 @@ fn cluster_of<'a>(state: &'a State, key: &FindingKey) -> Option<&'a Cluster> {
 }
 
 pub(crate) fn finding(state: &State, key: &FindingKey, row: &Finding) -> v1::Finding {
-    let held_points = convert::numbers(&state.held_by(key, row));
-    v1::Finding { held_points, ..convert::finding(key, row, cluster_of(state, key)) }
+    let held_backups = convert::numbers(&state.held_by(key, row));
+    v1::Finding { held_points: held_backups, ..convert::finding(key, row, cluster_of(state, key)) }
 }
 
 pub(crate) fn findings(

@@ -170,7 +170,7 @@ impl FleetService {
         &self,
         request: Request<v1::GetStatusRequest>,
     ) -> Result<v1::GetStatusResponse, ApiError> {
-        self.0.caller(&request)?.operator("view the fleet's status", Role::Viewer)?;
+        self.0.caller(&request)?.require_user("view the fleet's status", Role::Viewer)?;
         self.status(request.into_inner()).await
     }
 
@@ -178,7 +178,7 @@ impl FleetService {
         &self,
         request: Request<v1::RegisterClusterRequest>,
     ) -> Result<v1::RegisterClusterResponse, ApiError> {
-        self.0.caller(&request)?.operator("register a cluster", Role::Admin)?;
+        self.0.caller(&request)?.require_user("register a cluster", Role::Admin)?;
         self.register(request.into_inner()).await
     }
 
@@ -186,7 +186,7 @@ impl FleetService {
         &self,
         request: Request<v1::ListClustersRequest>,
     ) -> Result<v1::ListClustersResponse, ApiError> {
-        self.0.caller(&request)?.operator("list clusters", Role::Viewer)?;
+        self.0.caller(&request)?.require_user("list clusters", Role::Viewer)?;
         let message = request.get_ref();
         let view = self.0.view(message.stale).await?;
         let mut page = lists::clusters(&view.state, message)?;
@@ -203,7 +203,7 @@ impl FleetService {
         &self,
         request: Request<v1::ListClusterStatusesRequest>,
     ) -> Result<v1::ListClusterStatusesResponse, ApiError> {
-        self.0.caller(&request)?.operator("view the fleet's status", Role::Viewer)?;
+        self.0.caller(&request)?.require_user("view the fleet's status", Role::Viewer)?;
         let message = request.get_ref();
         let view = self.0.view(message.stale).await?;
         let inputs = self.status_inputs(&view.state).await;
@@ -222,7 +222,7 @@ impl FleetService {
         &self,
         request: Request<v1::ListFindingsRequest>,
     ) -> Result<v1::ListFindingsResponse, ApiError> {
-        self.0.caller(&request)?.operator("list findings", Role::Viewer)?;
+        self.0.caller(&request)?.require_user("list findings", Role::Viewer)?;
         let message = request.get_ref();
         let view = self.0.view(message.stale).await?;
         let page = lists::findings(&view.state, message)?;
@@ -238,7 +238,7 @@ impl FleetService {
         &self,
         request: Request<v1::AddNodeRequest>,
     ) -> Result<v1::AddNodeResponse, ApiError> {
-        self.0.caller(&request)?.operator("add a coordinator", Role::Admin)?;
+        self.0.caller(&request)?.require_user("add a coordinator", Role::Admin)?;
         self.0.add_node(request.into_inner()).await
     }
 
@@ -246,7 +246,7 @@ impl FleetService {
         &self,
         request: Request<v1::PromoteNodeRequest>,
     ) -> Result<v1::PromoteNodeResponse, ApiError> {
-        self.0.caller(&request)?.operator("change the voters", Role::Admin)?;
+        self.0.caller(&request)?.require_user("change the voters", Role::Admin)?;
         self.0.promote_node(request.into_inner()).await
     }
 
@@ -254,7 +254,7 @@ impl FleetService {
         &self,
         request: Request<v1::RemoveNodeRequest>,
     ) -> Result<v1::RemoveNodeResponse, ApiError> {
-        self.0.caller(&request)?.operator("remove a coordinator", Role::Admin)?;
+        self.0.caller(&request)?.require_user("remove a coordinator", Role::Admin)?;
         self.0.remove_node(request.into_inner()).await
     }
 
@@ -262,7 +262,7 @@ impl FleetService {
         &self,
         request: Request<v1::AbandonChangeRequest>,
     ) -> Result<v1::AbandonChangeResponse, ApiError> {
-        self.0.caller(&request)?.operator("change the voters", Role::Admin)?;
+        self.0.caller(&request)?.require_user("change the voters", Role::Admin)?;
         self.0.abandon_change(request.into_inner()).await
     }
 
@@ -270,7 +270,7 @@ impl FleetService {
         &self,
         request: Request<v1::TransferLeaderRequest>,
     ) -> Result<v1::TransferLeaderResponse, ApiError> {
-        self.0.caller(&request)?.operator("transfer leadership", Role::Admin)?;
+        self.0.caller(&request)?.require_user("transfer leadership", Role::Admin)?;
         let node =
             self.0.resolve_node(request.get_ref().node_id, &request.get_ref().node_name).await?;
         self.0.record_event("transfer-leader", AuditSubject::node(node)).await?;
@@ -282,7 +282,7 @@ impl FleetService {
         &self,
         request: Request<v1::MoveNodeRequest>,
     ) -> Result<v1::MoveNodeResponse, ApiError> {
-        self.0.caller(&request)?.operator("move a coordinator", Role::Admin)?;
+        self.0.caller(&request)?.require_user("move a coordinator", Role::Admin)?;
         self.0.move_node(request.into_inner()).await
     }
 
@@ -290,7 +290,7 @@ impl FleetService {
         &self,
         request: Request<v1::CreateJoinTokenRequest>,
     ) -> Result<v1::CreateJoinTokenResponse, ApiError> {
-        self.0.caller(&request)?.operator("create a join token", Role::Admin)?;
+        self.0.caller(&request)?.require_user("create a join token", Role::Admin)?;
         self.0.create_join_token(request.into_inner()).await
     }
 
@@ -298,7 +298,7 @@ impl FleetService {
         &self,
         request: Request<v1::SaveSnapshotRequest>,
     ) -> Result<ReceiverStreamOf<v1::SnapshotPart>, ApiError> {
-        self.0.caller(&request)?.operator("save a snapshot", Role::Operator)?;
+        self.0.caller(&request)?.require_user("save a snapshot", Role::Operator)?;
         if let Some(elsewhere) = self.0.redirect_to_leader(request.get_ref()) {
             return Ok(elsewhere);
         }
@@ -313,7 +313,7 @@ impl FleetService {
         request: Request<v1::ClearFindingRequest>,
     ) -> Result<v1::ClearFindingResponse, ApiError> {
         let caller = self.0.caller(&request)?;
-        caller.operator("clear a finding", Role::Operator)?;
+        caller.require_user("clear a finding", Role::Operator)?;
         let message = request.into_inner();
         let node = self.0.resolve_node(message.node_id, &message.node_name).await?;
         let state = self.0.view(false).await?.state;
@@ -340,10 +340,10 @@ impl FleetService {
             if !message.access_reviewed {
                 return Err(access_review::refusal("clear this finding"));
             }
-            caller.operator("confirm a review of access", Role::Admin)?;
+            caller.require_user("confirm a review of access", Role::Admin)?;
         }
         if key.kind == RESTORED.name && state.keeps_earlier_generations() {
-            caller.operator("resume pruning after a recovery", Role::Admin)?;
+            caller.require_user("resume pruning after a recovery", Role::Admin)?;
         }
         let command = Command::ClearFinding(ClearFinding { key });
         self.0.write(message.write_id.as_ref(), command).await?;
@@ -354,7 +354,7 @@ impl FleetService {
         &self,
         request: Request<v1::SetBundleHomeRequest>,
     ) -> Result<v1::SetBundleHomeResponse, ApiError> {
-        self.0.caller(&request)?.operator("change the bundle storage location", Role::Admin)?;
+        self.0.caller(&request)?.require_user("change the bundle storage location", Role::Admin)?;
         self.0.set_bundle_home(request.into_inner()).await
     }
 
@@ -362,7 +362,7 @@ impl FleetService {
         &self,
         request: Request<v1::GetBundleHomeRequest>,
     ) -> Result<v1::GetBundleHomeResponse, ApiError> {
-        self.0.caller(&request)?.operator("view the bundle storage location", Role::Viewer)?;
+        self.0.caller(&request)?.require_user("view the bundle storage location", Role::Viewer)?;
         self.0.bundle_location(request.get_ref().stale).await
     }
 
@@ -370,7 +370,7 @@ impl FleetService {
         &self,
         request: Request<v1::PreviewTimeRequest>,
     ) -> Result<v1::PreviewTimeResponse, ApiError> {
-        self.0.caller(&request)?.operator("confirm the time", Role::Admin)?;
+        self.0.caller(&request)?.require_user("confirm the time", Role::Admin)?;
         self.0.preview_time().await
     }
 
@@ -378,7 +378,7 @@ impl FleetService {
         &self,
         request: Request<v1::TestNotificationsRequest>,
     ) -> Result<v1::TestNotificationsResponse, ApiError> {
-        self.0.caller(&request)?.operator("test notifications", Role::Admin)?;
+        self.0.caller(&request)?.require_user("test notifications", Role::Admin)?;
         let config = &self.0.config;
         if config.notifications.receivers.is_empty() && config.notifications.heartbeat.is_none() {
             let message = format!(
@@ -402,7 +402,7 @@ impl FleetService {
         &self,
         request: Request<v1::ConfirmTimeRequest>,
     ) -> Result<v1::ConfirmTimeResponse, ApiError> {
-        self.0.caller(&request)?.operator("confirm the time", Role::Admin)?;
+        self.0.caller(&request)?.require_user("confirm the time", Role::Admin)?;
         // Use no session: sessions do not expire while log time is frozen, so the session table
         // may be full. The command is idempotent.
         let command = core_request(None, Command::ConfirmTime(ConfirmTime));
@@ -418,7 +418,7 @@ impl FleetService {
         &self,
         request: Request<v1::ScrubNodeRequest>,
     ) -> Result<ReceiverStreamOf<v1::ScrubProgress>, ApiError> {
-        self.0.caller(&request)?.operator("scrub a coordinator", Role::Operator)?;
+        self.0.caller(&request)?.require_user("scrub a coordinator", Role::Operator)?;
         let message = request.get_ref();
         let node = self.0.resolve_node(message.node_id, &message.node_name).await?;
         let node = if node.get() == 0 { self.0.config.node_id } else { node };

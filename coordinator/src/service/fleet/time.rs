@@ -27,7 +27,7 @@ fn preview(state: &State, now: CurrentTime, log: &LogContext<'_>) -> v1::Preview
     let holds = state.clusters().flat_map(|cluster| state.holds_of(&cluster.id));
     let expiring = holds.filter(|(_, hold)| now.log < hold.until && hold.until <= time);
     let pruned =
-        confirmed.clusters().map(|it| confirmed.verdicts(it, time).prunable_points().count());
+        confirmed.clusters().map(|it| confirmed.verdicts(it, time).prunable_backups().count());
     v1::PreviewTimeResponse {
         log_time_ms: now.log.as_millis(),
         confirmed_time_ms: time.as_millis(),

@@ -177,7 +177,7 @@ impl PoliciesService {
         &self,
         request: Request<v1::GetPoliciesRequest>,
     ) -> Result<v1::GetPoliciesResponse, ApiError> {
-        self.0.caller(&request)?.operator("view the policies", Role::Viewer)?;
+        self.0.caller(&request)?.require_user("view the policies", Role::Viewer)?;
         let stale = request.get_ref().stale;
         let view = self.0.view(stale).await?;
         let state = &view.state;
@@ -203,7 +203,7 @@ impl PoliciesService {
         &self,
         request: Request<v1::CheckPoliciesRequest>,
     ) -> Result<v1::CheckPoliciesResponse, ApiError> {
-        self.0.caller(&request)?.operator("check a policy file", Role::Viewer)?;
+        self.0.caller(&request)?.require_user("check a policy file", Role::Viewer)?;
         let view = self.0.view(false).await?;
         let file = parse_and_test(request.get_ref().file.as_ref(), &view)?;
         Ok(v1::CheckPoliciesResponse {
@@ -235,7 +235,7 @@ impl PoliciesService {
         &self,
         request: Request<v1::JudgePointsRequest>,
     ) -> Result<ReceiverStreamOf<v1::JudgePointsResponse>, ApiError> {
-        self.0.caller(&request)?.operator("view which backups are retained", Role::Viewer)?;
+        self.0.caller(&request)?.require_user("view which backups are retained", Role::Viewer)?;
         self.0.evaluate_retention(request.into_inner()).await
     }
 }

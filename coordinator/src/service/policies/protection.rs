@@ -61,7 +61,7 @@ pub(crate) fn of_cluster(
     };
     let sources = state.source_freshness(cluster, now).into_iter().map(Into::into);
     let drills = state.drills(&cluster.id);
-    let locked_until = state.newest_point(&cluster.id).map(|_| state.location().locked_until);
+    let locked_until = state.newest_backup(&cluster.id).map(|_| state.location().locked_until);
     Some(v1::ClusterProtection {
         locked_until_ms: locked_until.filter(|it| *it > now).map_or(0, LogTime::as_millis),
         settings: plan_settings(&plan),

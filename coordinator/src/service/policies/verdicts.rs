@@ -15,7 +15,7 @@ use crate::service::policies::protection;
 use crate::service::request::{cluster_limit, convert};
 
 /// Number of backups per message. Each takes a few hundred bytes.
-const POINTS_PER_MESSAGE: usize = 1000;
+const BACKUPS_PER_MESSAGE: usize = 1000;
 
 /// A hypothetical policy or label change to evaluate.
 #[derive(Debug, Clone)]
@@ -51,13 +51,13 @@ impl ProposedRetentionChange {
     }
 
     /// Evaluates retention for a cluster. Returns the cluster's summary, followed by the result for
-    /// each backup if `with_points` is set.
+    /// each backup if `with_backups` is set.
     pub(super) fn evaluate(
         &self,
         state: &State,
         cluster: &ClusterId,
         now: LogTime,
-        with_points: bool,
+        with_backups: bool,
     ) -> Vec<v1::JudgePointsResponse> {
         let Some(cluster) = state.cluster(cluster) else { return Vec::new() };
         let (then, keeps_less) = match self {
@@ -84,7 +84,7 @@ impl ProposedRetentionChange {
             then: then.map(|(policies, labels)| effective_rules(policies, labels)),
             keeps_less,
             points: verdicts.all().count() as u64,
-            points_going: verdicts.prunable_points().count() as u64,
+            points_going: verdicts.prunable_backups().count() as u64,
             going: runs
                 .map(|r| v1::PointRun { first: r.first.get(), last: r.last.get() })
                 .collect(),
@@ -94,17 +94,17 @@ impl ProposedRetentionChange {
                 .pending_labels(&cluster.id)
                 .map_or(0, |(change_id, _)| change_id.get()),
         };
-        let points = if with_points { verdicts.explanations() } else { Vec::new() };
-        let points = points.into_iter().rev().map(|(point, stays, reasons)| v1::PointVerdict {
-            sequence: point.sequence.get(),
-            committed_ms: point.committed.as_millis(),
+        let backups = if with_backups { verdicts.explanations() } else { Vec::new() };
+        let backups = backups.into_iter().rev().map(|(backup, stays, reasons)| v1::PointVerdict {
+            sequence: backup.sequence.get(),
+            committed_ms: backup.committed.as_millis(),
             stays,
             reasons,
         });
-        let points: Vec<_> = points.collect();
+        let backups: Vec<_> = backups.collect();
         let first = v1::JudgePointsResponse { cluster: Some(verdict), ..Default::default() };
-        let more = points.chunks(POINTS_PER_MESSAGE).map(|points| v1::JudgePointsResponse {
-            points: points.to_vec(),
+        let more = backups.chunks(BACKUPS_PER_MESSAGE).map(|backups| v1::JudgePointsResponse {
+            points: backups.to_vec(),
             ..Default::default()
         });
         std::iter::once(first).chain(more).collect()
@@ -122,15 +122,15 @@ fn effective_rules(policies: Option<&RetentionPolicies>, labels: &Labels) -> v1:
     let naming = policies.into_iter().flat_map(|policies| policies.matching(labels));
     let mut all: Vec<_> = naming.flat_map(rules).collect();
     all.sort_by_key(|(order, rule)| (*order, std::cmp::Reverse(rule.number)));
-    let (time_zone, points_most) = match RetentionPlan::of(policies, labels) {
+    let (time_zone, backups_max) = match RetentionPlan::of(policies, labels) {
         RetentionPlan::Everything => (String::new(), 0),
-        RetentionPlan::Rules(keep, zone) => (zone.name().to_owned(), keep.max_points()),
+        RetentionPlan::Rules(keep, zone) => (zone.name().to_owned(), keep.max_backups()),
     };
     v1::Promise {
         labels: labels.clone().into_iter().collect(),
         time_zone,
         rules: all.into_iter().map(|(_, rule)| rule).collect(),
-        points_most,
+        points_most: backups_max,
     }
 }
 

@@ -81,7 +81,7 @@ impl ServiceContext {
     /// Returns the caller if it is a user. The handler reports any authentication error.
     pub(crate) fn user_of<T>(&self, request: &Request<T>) -> Option<Caller> {
         let caller = Caller::of(request, self.config.fleet.id).ok();
-        caller.filter(|caller| matches!(caller.party(), Principal::Operator { .. }))
+        caller.filter(|caller| matches!(caller.party(), Principal::User { .. }))
     }
 
     /// Runs a gRPC method like [`Self::handle_rpc`], under the cluster limit of `user`.
@@ -102,7 +102,7 @@ impl ServiceContext {
         work: BoxFuture<'a, Result<(), ApiError>>,
     ) -> BoxFuture<'a, Result<(), ApiError>> {
         let Some((limited_users, user)) = user else { return work };
-        let Principal::Operator { name, .. } = user.party().clone() else { return work };
+        let Principal::User { name, .. } = user.party().clone() else { return work };
         let admitted = self.admit_user((method, limited_users), name.clone(), user);
         Box::pin(USER.scope(name, async move {
             admitted.await?;

@@ -3,12 +3,12 @@
 
 use bytes::Bytes;
 use coordinator_core::{
-    Cluster, FindingScope, Hold, PointRow, Proof, ProofState, ReadPurpose, State,
+    BackupRow, Cluster, Completeness, FindingScope, Hold, ReadPurpose, SourceStatus, State,
 };
 use coordinator_messages::in_bucket;
 pub(crate) use coordinator_messages::{
-    bytes_of, cluster, cluster_as, finding, is_revoked, numbers, point, point_with_bundles,
-    point_with_counts,
+    backup, backup_with_bundles, backup_with_counts, bytes_of, cluster, cluster_as, finding,
+    is_revoked, numbers,
 };
 use proto::{ApiError, v1};
 use proto_types::{
@@ -44,21 +44,21 @@ pub(crate) fn write_id(id: &v1::WriteId) -> Result<(SessionId, u64), ApiError> {
     Ok((session, id.sequence))
 }
 
-pub(crate) fn proof_row(message: v1::SourceProof) -> Result<Proof, ApiError> {
+pub(crate) fn source_status_row(message: v1::SourceProof) -> Result<SourceStatus, ApiError> {
     let state = match message.state() {
-        v1::ProofState::Proved => ProofState::Proved,
-        v1::ProofState::Unproved => ProofState::Unproved { reason: message.reason },
-        v1::ProofState::Failed => ProofState::Failed { reason: message.reason },
+        v1::ProofState::Proved => Completeness::Complete,
+        v1::ProofState::Unproved => Completeness::Incomplete { reason: message.reason },
+        v1::ProofState::Failed => Completeness::Failed { reason: message.reason },
         v1::ProofState::Unspecified => return Err(invalid("proofs.state: missing")),
     };
-    Ok(Proof { source: message.source, state })
+    Ok(SourceStatus { source: message.source, state })
 }
 
 /// Adds the time at which the backup's bundles were last seen in the bucket. The log records only
 /// that they were uploaded.
 pub(crate) fn with_bucket_seen_time(
     state: &State,
-    row: &PointRow,
+    row: &BackupRow,
     look: &BucketListingResult,
     mut message: v1::Point,
 ) -> v1::Point {

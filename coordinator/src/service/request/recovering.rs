@@ -59,7 +59,7 @@ impl ServiceContext {
     /// Refuses all callers but the recovery's temporary admin and the new coordinators.
     pub(crate) fn require_served(&self, caller: &Caller, state: &State) -> Result<(), ApiError> {
         let is_exempt = match caller.party() {
-            Principal::Operator { name, .. } => name == RECOVERY_ADMIN && caller.generation() == 0,
+            Principal::User { name, .. } => name == RECOVERY_ADMIN && caller.generation() == 0,
             // The old coordinators have lower IDs. After a restart, this node may need the newer ones
             // to learn that the restore was committed.
             Principal::Coordinator(node) => *node >= self.config.node_id,

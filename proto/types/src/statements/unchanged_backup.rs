@@ -9,7 +9,7 @@ const SIGNING_DOMAIN: &[u8] = b"strongroom point statement v1\0";
 
 /// States that a cluster still matches an existing manifest at a given time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct PointStatement {
+pub struct BackupStatement {
     /// The fleet's ID.
     pub fleet: FleetId,
     /// The cluster's ID.
@@ -28,7 +28,7 @@ pub struct PointStatement {
     pub key_bundle: BundleId,
 }
 
-impl PointStatement {
+impl BackupStatement {
     /// Returns the signed bytes: the domain separator, then all fields in order, with integers in
     /// little-endian.
     pub fn signing_input(&self) -> Vec<u8> {
@@ -65,7 +65,7 @@ mod tests {
     fn invariant_k3_a_statement_binds_every_field() {
         let key = SigningKey::from_bytes(&[3; 32]);
         let signer = SigningPublicKey::from_bytes(key.verifying_key().to_bytes());
-        let good = PointStatement {
+        let good = BackupStatement {
             fleet: FleetId::from_bytes([1; 16]),
             cluster: ClusterId::from_bytes([2; 16]),
             lineage: 0,
@@ -78,14 +78,14 @@ mod tests {
         let signature = key.sign(&good.signing_input()).to_bytes();
         assert!(good.is_signed_by(&signer, &signature));
         for other in [
-            PointStatement { fleet: FleetId::ZERO, ..good },
-            PointStatement { cluster: ClusterId::ZERO, ..good },
-            PointStatement { lineage: 1, ..good },
-            PointStatement { sequence: Sequence::new(3), ..good },
-            PointStatement { epoch: Epoch::new(2), ..good },
-            PointStatement { taken: LogTime::from_millis(6), ..good },
-            PointStatement { manifest: BundleId::ZERO, ..good },
-            PointStatement { key_bundle: BundleId::ZERO, ..good },
+            BackupStatement { fleet: FleetId::ZERO, ..good },
+            BackupStatement { cluster: ClusterId::ZERO, ..good },
+            BackupStatement { lineage: 1, ..good },
+            BackupStatement { sequence: Sequence::new(3), ..good },
+            BackupStatement { epoch: Epoch::new(2), ..good },
+            BackupStatement { taken: LogTime::from_millis(6), ..good },
+            BackupStatement { manifest: BundleId::ZERO, ..good },
+            BackupStatement { key_bundle: BundleId::ZERO, ..good },
         ] {
             assert!(!other.is_signed_by(&signer, &signature), "{other:?}");
         }

@@ -4,8 +4,8 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use point::source::loss::{FILE_RULES, LossRules};
-use point::source::{
+use backup::source::loss::{FILE_RULES, LossRules};
+use backup::source::{
     SettingsFingerprint, Source, SourceError, SourceKind, SourceOpenContext, SourceSettings,
     SourceTable,
 };

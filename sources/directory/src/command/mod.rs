@@ -12,12 +12,12 @@ use std::io::Read;
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
-use bundle::ItemKind;
-pub use config::{CommandConfig, KIND};
-use point::source::{
+use backup::source::{
     Entry, EntryAttributes, EntryMetadata, EntryReader, PieceData, PieceReader, ReadError, Source,
     SourceError, SourceIssue, SourceListing, StorageClass, by_content,
 };
+use bundle::ItemKind;
+pub use config::{CommandConfig, KIND};
 use proto_types::count;
 use tokio::runtime::Handle;
 
@@ -86,7 +86,7 @@ impl CommandSource {
         // A command that the agent killed has not failed.
         if !self.traces.is_closed() {
             self.failure.get_or_init(|| describe_failure(&problem, stderr));
-            let stderr = point::text::escape::plain(stderr);
+            let stderr = backup::text::escape::plain(stderr);
             tracing::warn!(source = self.name, %problem, said = stderr, "source command failed");
         }
         INCOMPLETE
@@ -99,7 +99,7 @@ fn describe_failure(problem: &dyn Display, stderr: &str) -> String {
     let last = &lines[lines.len().saturating_sub(STDERR_LINES)..];
     let stderr =
         if last.is_empty() { String::new() } else { format!("; stderr: {}", last.join(" | ")) };
-    point::text::escape::plain(&format!("the command failed: {problem}{stderr}"))
+    backup::text::escape::plain(&format!("the command failed: {problem}{stderr}"))
 }
 
 /// Reads the program's output.

@@ -103,7 +103,7 @@ impl<'t> CommandProcess<'t> {
         // The path must be absolute, because the command has a different working directory. A fixed
         // name is safe, because sources are read sequentially.
         let directory = std::path::absolute(spool)?.join("command");
-        point::files::make_directory(&directory).map_err(Error::other)?;
+        backup::files::make_directory(&directory).map_err(Error::other)?;
         let begun = Self::spawn_in(config, state.directory.insert(directory), runtime, traces);
         let process = begun.inspect_err(|_| state.clear())?;
         state.group = process.child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use point::source::list_all;
+use backup::source::list_all;
 
 use super::*;
 

@@ -13,11 +13,11 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use backup::opened::{BackupReadError, OpenedBackup};
+use backup::progress::{Phase, Progress, ProgressEvent};
+use backup::restore::{RestoreAction, RestoreError, RestoreRun, WriteLog, WriteResult};
+use backup::store::coalesce;
 use bundle::{BlobLocation, BlobRef, Item, ItemKind, KeyBundleSecrets, Keyring, Manifest, Piece};
-use point::opened::{OpenedPoint, PointError};
-use point::point_store::coalesce;
-use point::progress::{Phase, Progress, ProgressEvent};
-use point::restore::{RestoreAction, RestoreError, RestoreRun, WriteLog, WriteResult};
 use proto_types::BundleId;
 
 use super::DirectoryError;
@@ -31,25 +31,25 @@ const ITEMS_PER_FETCH: usize = 1 << 15;
 
 /// Applies the plan and returns the number of content bytes written.
 pub(super) async fn apply(
-    point: &OpenedPoint,
+    backup: &OpenedBackup,
     plan: &Arc<TreePlan>,
     (target, digests): (&Arc<TargetTree>, &Arc<WrittenDigests>),
     run: &RestoreRun<'_>,
 ) -> Result<u64, RestoreError> {
-    let env = point.env();
+    let env = backup.env();
     let work = Arc::new(TreeRestoreJob {
-        manifest: point.manifest().clone(),
-        keyring: point.keyring().clone(),
-        secrets: point.secrets().clone(),
+        manifest: backup.manifest().clone(),
+        keyring: backup.keyring().clone(),
+        secrets: backup.secrets().clone(),
         plan: plan.clone(),
         digests: digests.clone(),
-        leaders: hard_link_leaders(plan, point.manifest()),
+        leaders: hard_link_leaders(plan, backup.manifest()),
         progress: run.progress.clone(),
         writes: run.writes.clone(),
         bytes_done: AtomicU64::new(0),
         items_done: AtomicU64::new(0),
     });
-    check_secrets(point, &work)?;
+    check_secrets(backup, &work)?;
     let (begun, shared) = (work.clone(), target.clone());
     env.blocking("create directories", move || {
         begun.make_directories(&shared)?;
@@ -65,7 +65,7 @@ pub(super) async fn apply(
         let write = move |part: PieceDestination, bytes: zeroize::Zeroizing<Vec<u8>>| {
             writing.write_part(&shared, &part, &bytes).map_err(RestoreError::from)
         };
-        point.for_each_blob(ranges, write).await?;
+        backup.for_each_blob(ranges, write).await?;
     }
     let (rest, shared) = (work.clone(), target.clone());
     env.blocking("finish a restore", move || {
@@ -78,11 +78,11 @@ pub(super) async fn apply(
 }
 
 /// Verifies that the key bundle has every required secret before anything is written.
-fn check_secrets(point: &OpenedPoint, work: &TreeRestoreJob) -> Result<(), PointError> {
+fn check_secrets(backup: &OpenedBackup, work: &TreeRestoreJob) -> Result<(), BackupReadError> {
     for (_, item) in work.files_to_write() {
         for piece in &item.content {
             if let Piece::Blob { id, location: BlobLocation::Key, .. } = piece {
-                point.secret(id)?;
+                backup.secret(id)?;
             }
         }
     }

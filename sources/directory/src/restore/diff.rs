@@ -6,13 +6,13 @@ use std::io::Read;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use backup::diff::{RenderedChange, diff_contents, unified};
+use backup::history::item_comparison::is_key;
+use backup::items::secret_objects::is_secret_object;
+use backup::opened::OpenedBackup;
+use backup::restore::{ItemDifference, RestoreAction, RestoreError};
+use backup::store::coalesce;
 use bundle::{Item, ItemKind};
-use point::diff::{RenderedChange, diff_contents, unified};
-use point::history::item_comparison::is_key;
-use point::items::secret_objects::is_secret_object;
-use point::opened::OpenedPoint;
-use point::point_store::coalesce;
-use point::restore::{ItemDifference, RestoreAction, RestoreError};
 use zeroize::Zeroizing;
 
 use super::DirectoryError;
@@ -29,11 +29,11 @@ const TOTAL_TEXT_BYTES_MAX: u64 = 32 << 20;
 
 /// Describes every planned item that differs, in path order.
 pub(super) async fn diff(
-    point: &OpenedPoint,
+    backup: &OpenedBackup,
     plan: &TreePlan,
     to: &Path,
 ) -> Result<Vec<ItemDifference>, RestoreError> {
-    let manifest = point.manifest().clone();
+    let manifest = backup.manifest().clone();
     let differing: Vec<TreePlanItem> = plan
         .items
         .iter()
@@ -61,7 +61,7 @@ pub(super) async fn diff(
             .collect(),
     ));
     let filling = texts.clone();
-    point
+    backup
         .for_each_blob(coalesce(wanted), move |(index, offset): (usize, u64), bytes| {
             let mut texts = filling.lock().unwrap_or_else(PoisonError::into_inner);
             let offset = usize::try_from(offset).unwrap_or(usize::MAX);
@@ -76,7 +76,7 @@ pub(super) async fn diff(
         .await?;
     let texts = std::mem::take(&mut *texts.lock().unwrap_or_else(PoisonError::into_inner));
     let to = to.to_owned();
-    let described = point.env().blocking("describe differences", move || {
+    let described = backup.env().blocking("describe differences", move || {
         let root = ConfinedRoot::open(&to).ok();
         let describe = |planned: &TreePlanItem| {
             let item = &manifest.items[planned.index];

@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use point::files::io_code;
-use point::restore::RestoreError;
-use point::text::escape;
+use backup::files::io_code;
+use backup::restore::RestoreError;
+use backup::text::escape;
 use proto_types::Code;
 use rustix::io::Errno;
 

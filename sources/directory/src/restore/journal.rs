@@ -6,8 +6,8 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use backup::restore::{JournalRecord, RestoreAction, RestoreError};
 use bundle::{Item, ItemKind, Manifest};
-use point::restore::{JournalRecord, RestoreAction, RestoreError};
 use rustix::fs::{AtFlags, FileType};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
@@ -266,11 +266,11 @@ fn find_changes(
 impl DirectoryRestore<'_> {
     pub(super) async fn record_plan(&self) -> Result<JournalRecord, RestoreError> {
         let (to, plan) = (self.to.clone(), self.plan.clone());
-        let manifest = self.point.manifest().clone();
+        let manifest = self.backup.manifest().clone();
         let find = move || find_changes(&to, &plan, &manifest);
-        let (changes, entries) = self.point.env().blocking("record a restore", find).await??;
+        let (changes, entries) = self.backup.env().blocking("record a restore", find).await??;
         let entries = self.recorded.get_or_init(|| Arc::new(entries)).clone();
-        let (plan, manifest) = (self.plan.clone(), self.point.manifest().clone());
+        let (plan, manifest) = (self.plan.clone(), self.backup.manifest().clone());
         let elements = (0..entries.len()).map(move |index| {
             let (existed, written) = match entries[index] {
                 JournaledEntry::Planned(at) => (
@@ -295,9 +295,9 @@ impl DirectoryRestore<'_> {
     pub(super) async fn record_result(&self) -> Result<Option<JournalRecord>, RestoreError> {
         let Some(entries) = self.recorded.get().cloned() else { return Ok(None) };
         let (to, plan, digests) = (self.to.clone(), self.plan.clone(), self.digests.clone());
-        let manifest = self.point.manifest().clone();
+        let manifest = self.backup.manifest().clone();
         let open = move || TreeReader::open(&to);
-        let reader = self.point.env().blocking("record a restore", open).await??;
+        let reader = self.backup.env().blocking("record a restore", open).await??;
         let digest = move |at: usize| {
             let (path, item) = (&plan.items[at].path, &manifest.items[plan.items[at].index]);
             item.kind.is_bytes().then_some(())?;

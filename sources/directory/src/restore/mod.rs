@@ -31,16 +31,16 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use bundle::{Item, ItemKind, Manifest};
 
-pub use error::DirectoryError;
-pub use links::resolve_item;
-use point::opened::OpenedPoint;
-use point::progress::{Phase, ProgressEvent};
-use point::restore::{
+use backup::opened::OpenedBackup;
+use backup::progress::{Phase, ProgressEvent};
+use backup::restore::{
     ConflictPolicy, DanglingLink, ItemDifference, JournalRecord, PlannedItemView, RestoreAction,
     RestoreError, RestoreItemSelection, RestoreOptions, RestoreRun, RestoreStep, RestoreTarget,
     ReviewedState, SafetyCopy, TargetFit, TargetReport, TargetRestore,
 };
-use point::text::escape;
+use backup::text::escape;
+pub use error::DirectoryError;
+pub use links::resolve_item;
 use proto_types::lock;
 pub use undo::plan_undo;
 
@@ -78,11 +78,11 @@ impl RestoreTarget for DirectoryTarget {
 
     fn plan<'a>(
         &'a self,
-        point: &'a OpenedPoint,
+        backup: &'a OpenedBackup,
         request: RestoreOptions,
     ) -> RestoreStep<'a, Box<dyn TargetRestore + 'a>> {
         Box::pin(async move {
-            let files = self.plan_files(point, &request).await?;
+            let files = self.plan_files(backup, &request).await?;
             Ok(Box::new(files) as Box<dyn TargetRestore>)
         })
     }
@@ -97,14 +97,14 @@ impl DirectoryTarget {
     #[proto::boxed]
     pub async fn plan_files<'p>(
         &self,
-        point: &'p OpenedPoint,
+        backup: &'p OpenedBackup,
         request: &RestoreOptions,
     ) -> Result<DirectoryRestore<'p>, RestoreError> {
-        let places = request.choice.selected_indexes(point).await?;
-        let (manifest, keyring) = (point.manifest().clone(), point.keyring().clone());
+        let places = request.choice.selected_indexes(backup).await?;
+        let (manifest, keyring) = (backup.manifest().clone(), backup.keyring().clone());
         let (to, choice, on_conflict) =
             (self.to.clone(), request.choice.clone(), request.on_conflict);
-        let planned = point.env().blocking("plan a restore", move || {
+        let planned = backup.env().blocking("plan a restore", move || {
             let mut chosen = plan::select_items(&manifest, &choice.selection(), places.as_ref())?;
             if let Some(source) = only_source(&choice, &manifest) {
                 plan::strip_source_prefix(&mut chosen, source);
@@ -145,7 +145,7 @@ impl DirectoryTarget {
             Ok::<_, RestoreError>(TreePlan::new(items))
         });
         Ok(DirectoryRestore {
-            point,
+            backup,
             to: self.to.clone(),
             safety_directory: request.safety_directory.clone(),
             plan: Arc::new(planned.await??),
@@ -165,7 +165,8 @@ impl DirectoryTarget {
 /// Returns the selected source if exactly one of several is selected. It is restored directly into
 /// the target, without a subdirectory.
 fn only_source<'c>(choice: &'c RestoreItemSelection, manifest: &Manifest) -> Option<&'c str> {
-    let mut sources = choice.sources.as_ref().filter(|_| manifest.proofs.len() > 1)?.iter();
+    let mut sources =
+        choice.sources.as_ref().filter(|_| manifest.source_statuses.len() > 1)?.iter();
     sources.next().filter(|_| sources.next().is_none()).map(String::as_str)
 }
 
@@ -181,7 +182,7 @@ const fn kind(item: &Item) -> &'static str {
 
 /// A planned restore into a directory.
 pub struct DirectoryRestore<'p> {
-    point: &'p OpenedPoint,
+    backup: &'p OpenedBackup,
     to: PathBuf,
     safety_directory: Option<PathBuf>,
     plan: Arc<TreePlan>,
@@ -205,9 +206,9 @@ pub struct DirectoryRestore<'p> {
 
 impl DirectoryRestore<'_> {
     async fn open(&self) -> Result<TargetTree, RestoreError> {
-        let (to, random) = (self.to.clone(), self.point.env().random.clone());
+        let (to, random) = (self.to.clone(), self.backup.env().random.clone());
         let open = move || TargetTree::open(&to, ProcessPrivileges::of_this_process(), &*random);
-        Ok(self.point.env().blocking("open the target", open).await??)
+        Ok(self.backup.env().blocking("open the target", open).await??)
     }
 
     async fn save_overwritten(
@@ -224,7 +225,7 @@ impl DirectoryRestore<'_> {
         if totals.overwrite > 0 {
             let directory = self.safety_directory.as_deref();
             let safety =
-                safety::create(self.point, &self.plan, &self.to, directory, &run.progress).await?;
+                safety::create(self.backup, &self.plan, &self.to, directory, &run.progress).await?;
             tree.set_saved_files(safety.kept);
             kept = Some(SafetyCopy::File(safety.path));
         }
@@ -244,9 +245,9 @@ impl DirectoryRestore<'_> {
         };
         // On failure, dropping the tree removes partially written files.
         let tree = Arc::new(tree);
-        self.digests = Arc::new(WrittenDigests::new(&self.plan, self.point.manifest()));
+        self.digests = Arc::new(WrittenDigests::new(&self.plan, self.backup.manifest()));
         self.bytes_written =
-            apply::apply(self.point, &self.plan, (&tree, &self.digests), run).await?;
+            apply::apply(self.backup, &self.plan, (&tree, &self.digests), run).await?;
         self.written = Some(tree);
         Ok(())
     }
@@ -259,7 +260,7 @@ impl DirectoryRestore<'_> {
         let noted = tree.as_ref().map(|tree| (tree.unapplied(), tree.read_back()));
         let compared = self.compare_with(noted.unwrap_or_default(), run).await;
         if let Some(tree) = tree {
-            self.point
+            self.backup
                 .env()
                 .blocking("restore directory permissions", move || tree.apply_deferred_modes())
                 .await??;
@@ -272,11 +273,11 @@ impl DirectoryRestore<'_> {
         (unapplied_by_path, read_back): (UnappliedByPath, VerifiedFiles),
         run: &RestoreRun<'_>,
     ) -> Result<TargetReport, RestoreError> {
-        let (manifest, keyring) = (self.point.manifest().clone(), self.point.keyring().clone());
+        let (manifest, keyring) = (self.backup.manifest().clone(), self.backup.keyring().clone());
         let (plan, to, shown) = (self.plan.clone(), self.to.clone(), run.progress.clone());
         let (privileges, digests) = (ProcessPrivileges::of_this_process(), self.digests.clone());
         let mut report = report::initial_report(&unapplied_by_path, privileges.owners);
-        let compared = self.point.env().blocking("compare", move || {
+        let compared = self.backup.env().blocking("compare", move || {
             let failed = |path: &[u8], source| DirectoryError::Observe {
                 path: full_path(&to, path),
                 source,
@@ -369,18 +370,19 @@ impl TargetRestore for DirectoryRestore<'_> {
     }
 
     fn differences(&self) -> RestoreStep<'_, Vec<ItemDifference>> {
-        Box::pin(diff::diff(self.point, &self.plan, &self.to))
+        Box::pin(diff::diff(self.backup, &self.plan, &self.to))
     }
 
     fn excludable(&self) -> Vec<(String, Vec<u8>)> {
-        let manifest = self.point.manifest();
+        let manifest = self.backup.manifest();
         let items = self.plan.items.iter().map(|planned| (planned, &manifest.items[planned.index]));
         let files =
             items.filter(|(it, item)| !it.path.is_empty() && item.kind != ItemKind::Directory);
         files
             .map(|(planned, item)| {
                 let original = self.converted_from.get(&item.key.path).cloned();
-                let own = || point::restore::qualified_path(item, manifest.proofs.len() > 1);
+                let own =
+                    || backup::restore::qualified_path(item, manifest.source_statuses.len() > 1);
                 (String::from_utf8_lossy(&planned.path).into_owned(), original.unwrap_or_else(own))
             })
             .collect()
@@ -397,7 +399,7 @@ impl TargetRestore for DirectoryRestore<'_> {
     fn dangling(&self) -> Vec<DanglingLink> {
         let exists =
             |path: &Vec<u8>| self.to.join(OsStr::from_bytes(path)).symlink_metadata().is_ok();
-        let left = links::dangling_links(self.point.manifest(), &self.plan).into_iter();
+        let left = links::dangling_links(self.backup.manifest(), &self.plan).into_iter();
         let left = left.filter_map(|mut link| {
             link.needs.retain(|path| !exists(path));
             let shown = |path: &Vec<u8>| escape::path(OsStr::from_bytes(path));
@@ -418,7 +420,7 @@ impl TargetRestore for DirectoryRestore<'_> {
     fn reviewed_state(&self) -> RestoreStep<'_, ReviewedState> {
         let (plan, to) = (self.plan.clone(), self.to.clone());
         let read = move || reviewed_state::read(&plan, &to);
-        Box::pin(async move { Ok(self.point.env().blocking("read the target", read).await?) })
+        Box::pin(async move { Ok(self.backup.env().blocking("read the target", read).await?) })
     }
 
     fn save_existing<'a>(

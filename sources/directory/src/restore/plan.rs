@@ -3,11 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-use bundle::{ItemKind, Manifest};
-use point::patterns::{Patterns, Selection};
-use point::restore::{
+use backup::patterns::{Patterns, Selection};
+use backup::restore::{
     ConflictPolicy, PlanTotals, PlannedItemView, RestoreAction, RestoreError, qualified_path,
 };
+use bundle::{ItemKind, Manifest};
 
 use super::DirectoryError;
 use crate::safe_open::split;
@@ -177,7 +177,7 @@ pub(crate) fn select_items(
     selection: &Selection,
     places: Option<&HashSet<usize>>,
 ) -> Result<Vec<SelectedItem>, RestoreError> {
-    let several = manifest.proofs.len() > 1;
+    let several = manifest.source_statuses.len() > 1;
     let mut kinds: BTreeMap<Vec<u8>, (usize, ItemKind)> = BTreeMap::new();
     // A record only describes data that is stored in another item.
     let items = manifest.items.iter().enumerate().filter(|(_, item)| item.kind != ItemKind::Record);

@@ -1,7 +1,7 @@
 //! Tests for planning a directory restore: which files are created, replaced or in conflict.
 
-use bundle::{FileTime, Item, ItemKey, ManifestForm, Proof, ProofState};
-use point::patterns::Patterns;
+use backup::patterns::Patterns;
+use bundle::{Completeness, FileTime, Item, ItemKey, ManifestForm, SourceStatus};
 use proto_types::{BundleId, Code, Sequence};
 
 use super::*;
@@ -25,14 +25,14 @@ fn item(path: &[u8], kind: ItemKind) -> Item {
 }
 
 fn manifest(items: Vec<Item>, sources: usize) -> Manifest {
-    let proof = |n: usize| Proof { source: format!("s{n}"), state: ProofState::Proved };
+    let status = |n: usize| SourceStatus { source: format!("s{n}"), state: Completeness::Complete };
     Manifest {
         sequence: Sequence::new(1),
         key_bundle: BundleId::ZERO,
         form: ManifestForm::Full,
         totals: bundle::ManifestTotals::of(&items),
         items,
-        proofs: (0..sources).map(proof).collect(),
+        source_statuses: (0..sources).map(status).collect(),
         metadata: Default::default(),
     }
 }
@@ -45,7 +45,7 @@ fn selection(include: &[&str], exclude: &[&str]) -> Selection {
 #[test]
 fn plan_selects_by_pattern_and_adds_ancestors() {
     use ItemKind::{Directory, File};
-    let point = manifest(
+    let backup = manifest(
         vec![
             item(b"", Directory),
             item(b"a", Directory),
@@ -57,7 +57,7 @@ fn plan_selects_by_pattern_and_adds_ancestors() {
         1,
     );
     let names = |include: &[&str], exclude: &[&str]| -> Vec<(String, bool)> {
-        select_items(&point, &selection(include, exclude), None)
+        select_items(&backup, &selection(include, exclude), None)
             .unwrap()
             .into_iter()
             .map(|c| (String::from_utf8(c.path).unwrap(), c.parent_only))
@@ -76,7 +76,7 @@ fn plan_selects_by_pattern_and_adds_ancestors() {
     };
     assert_eq!(without(&["a*/"]), ["", "z"]);
     assert_eq!(without(&["z*/", "*l/", "g*/"]), ["", "a", "a/b", "a/b/f.yaml", "a/g.txt"]);
-    let error = select_items(&point, &selection(&["nothing"], &[]), None).unwrap_err();
+    let error = select_items(&backup, &selection(&["nothing"], &[]), None).unwrap_err();
     assert_eq!(error.code(), Code::NothingMatches);
     // A backup that contains only its root can be restored.
     let empty = manifest(vec![item(b"", Directory)], 1);
@@ -86,7 +86,7 @@ fn plan_selects_by_pattern_and_adds_ancestors() {
 #[test]
 fn plan_selects_only_among_given_indexes() {
     use ItemKind::{Directory, File, Object};
-    let point = manifest(
+    let backup = manifest(
         vec![
             item(b"", Directory),
             item(b"a", File),
@@ -97,7 +97,7 @@ fn plan_selects_only_among_given_indexes() {
     );
     let names = |places: &[usize], include: &[&str]| -> Result<Vec<String>, Code> {
         let places = places.iter().copied().collect();
-        let chosen = select_items(&point, &selection(include, &[]), Some(&places));
+        let chosen = select_items(&backup, &selection(include, &[]), Some(&places));
         let chosen = chosen.map_err(|error| error.code())?.into_iter();
         Ok(chosen.filter(|c| !c.parent_only).map(|c| String::from_utf8(c.path).unwrap()).collect())
     };
@@ -132,9 +132,9 @@ fn plan_accepts_printed_paths_with_several_sources() {
         let kind = if path.is_empty() || path == "a" { Directory } else { File };
         item(path.as_bytes(), kind)
     });
-    let point = manifest(items.to_vec(), 2);
+    let backup = manifest(items.to_vec(), 2);
     let names = |include: &[&str], exclude: &[&str]| -> Vec<String> {
-        let chosen = select_items(&point, &selection(include, exclude), None).unwrap().into_iter();
+        let chosen = select_items(&backup, &selection(include, exclude), None).unwrap().into_iter();
         let chosen = chosen.filter(|chosen| !chosen.parent_only);
         chosen.map(|chosen| String::from_utf8(chosen.path).unwrap()).collect()
     };
@@ -150,8 +150,8 @@ fn plan_accepts_printed_paths_with_several_sources() {
 #[test]
 fn plan_refuses_items_that_lead_outside() {
     use ItemKind::{Directory, File, Symlink};
-    let refused = |point: &Manifest| {
-        select_items(point, &Selection::default(), None).err().map(|error| error.code())
+    let refused = |backup: &Manifest| {
+        select_items(backup, &Selection::default(), None).err().map(|error| error.code())
     };
     for path in [&b".."[..], b"../x", b"a/../../x", b"/etc/x", b"a//b", b"a/", b"./a", b"a\0b"] {
         assert_eq!(refused(&manifest(vec![item(path, File)], 1)), Some(Code::Damaged), "{path:?}");
@@ -242,9 +242,9 @@ fn links_without_their_targets_are_detected() {
     });
     let text = |path: &[u8]| String::from_utf8(path.to_vec()).unwrap();
     for sources in [1, 2] {
-        let point = manifest(items.to_vec(), sources);
+        let backup = manifest(items.to_vec(), sources);
         let left = |include: &[&str]| -> Vec<(String, Vec<String>)> {
-            let chosen = select_items(&point, &selection(include, &[]), None).unwrap().into_iter();
+            let chosen = select_items(&backup, &selection(include, &[]), None).unwrap().into_iter();
             let planned = |chosen: SelectedItem| TreePlanItem {
                 path: chosen.path,
                 kind: "file",
@@ -257,7 +257,7 @@ fn links_without_their_targets_are_detected() {
                 index: chosen.index,
             };
             let plan = TreePlan::new(chosen.map(planned).collect());
-            let left = dangling_links(&point, &plan).into_iter();
+            let left = dangling_links(&backup, &plan).into_iter();
             left.map(|link| (text(&link.path), link.needs.iter().map(|n| text(n)).collect()))
                 .collect()
         };

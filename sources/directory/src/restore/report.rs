@@ -1,8 +1,8 @@
 //! Reports the file attributes that a directory restore could not apply, because of the file system
 //! or the Unix user's permissions. Verification of the restored files ignores them.
 
-use point::restore::{ItemOutcome, ItemReport, TargetReport};
-use point::text::escape::plain;
+use backup::restore::{ItemOutcome, ItemReport, TargetReport};
+use backup::text::escape::plain;
 use proto_types::count;
 use serde_json::json;
 

@@ -3,7 +3,7 @@
 use std::io::{self, Read};
 use std::path::Path;
 
-use point::restore::{RestoreAction, ReviewedState};
+use backup::restore::{RestoreAction, ReviewedState};
 use rustix::fs::{AtFlags, FileType};
 use zeroize::Zeroizing;
 

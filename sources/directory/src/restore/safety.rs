@@ -5,13 +5,13 @@ use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use backup::items::secret_objects::is_secret_object;
+use backup::opened::OpenedBackup;
+use backup::patterns::Patterns;
+use backup::progress::Progress;
+use backup::restore::{RestoreAction, RestoreError, SafetyFile};
+use backup::source::{Entry, SourceIssue, StorageClass};
 use bundle::{BlobLocation, ItemKind, Piece};
-use point::items::secret_objects::is_secret_object;
-use point::opened::OpenedPoint;
-use point::patterns::Patterns;
-use point::progress::Progress;
-use point::restore::{RestoreAction, RestoreError, SafetyFile};
-use point::source::{Entry, SourceIssue, StorageClass};
 
 use super::DirectoryError;
 use super::plan::{TreePlan, TreePlanItem};
@@ -30,7 +30,7 @@ pub(super) struct DirectorySafetyFile {
 
 /// Creates a safety file in `directory`, or next to the target by default.
 pub(super) async fn create(
-    point: &OpenedPoint,
+    backup: &OpenedBackup,
     plan: &TreePlan,
     to: &Path,
     directory: Option<&Path>,
@@ -42,21 +42,21 @@ pub(super) async fn create(
     let beside = whole.parent().filter(|parent| !parent.as_os_str().is_empty());
     let directory = directory.or(beside).unwrap_or(Path::new("."));
     let name = whole.file_name().unwrap_or_default();
-    save(point, overwritten(point, plan), to, directory, name, progress).await
+    save(backup, overwritten(backup, plan), to, directory, name, progress).await
 }
 
 /// Saves these entries of the target in a safety file in `directory`.
 pub(super) async fn save(
-    point: &OpenedPoint,
+    backup: &OpenedBackup,
     overwritten: Vec<(Vec<u8>, StorageClass)>,
     to: &Path,
     directory: &Path,
     name: &OsStr,
     progress: &Arc<dyn Progress>,
 ) -> Result<DirectorySafetyFile, RestoreError> {
-    let file = SafetyFile::begin(point, directory, name, progress).await?;
+    let file = SafetyFile::begin(backup, directory, name, progress).await?;
     let to = to.to_owned();
-    point
+    backup
         .env()
         .blocking("create a safety file", move || save_files(file, &to, &overwritten))
         .await?
@@ -64,8 +64,8 @@ pub(super) async fn save(
 
 /// Returns the items to overwrite, each with a storage class that reflects whether the backup
 /// treats it as a secret.
-fn overwritten(point: &OpenedPoint, plan: &TreePlan) -> Vec<(Vec<u8>, StorageClass)> {
-    let items = &point.manifest().items;
+fn overwritten(backup: &OpenedBackup, plan: &TreePlan) -> Vec<(Vec<u8>, StorageClass)> {
+    let items = &backup.manifest().items;
     let place = |planned: &TreePlanItem| {
         let is_secret =
             |piece: &Piece| matches!(piece, Piece::Blob { location: BlobLocation::Key, .. });

@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use point::restore::{
+use backup::restore::{
     ConflictPolicy, JournalRecord, RestoreAction, RestoreError, RestoreOptions, RestoreRun,
     RestoreStep, SafetyCopy, TargetUndo, UndoAction, UndoInputs, UndoItem, UndoOutcome,
 };
-use point::source::StorageClass;
+use backup::source::StorageClass;
 use rustix::fs::{AtFlags, Gid, Timespec, Timestamps, UTIME_OMIT, Uid};
 use rustix::io::Errno;
 

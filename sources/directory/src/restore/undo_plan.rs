@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use point::restore::{ConflictPolicy, RestoreAction, UndoAction, UndoItem, UndoItemState};
+use backup::restore::{ConflictPolicy, RestoreAction, UndoAction, UndoItem, UndoItemState};
 
 use super::DirectoryError;
 use super::journal::{EntryChange, EntryKind, EntryState, FileDigests, TreeChanges, TreeReader};

@@ -4,8 +4,8 @@
 
 use std::os::fd::AsFd;
 
+use backup::source::Attribute;
 use bundle::Item;
-use point::source::Attribute;
 use rustix::io::Errno;
 
 use super::error::ObserveError;

@@ -60,7 +60,7 @@ fn describe_auth_error(error: &AuthError) -> String {
             "the kubeconfig's credential plugin has no `command`".to_owned()
         }
         AuthError::ReadTokenFile(error, path) => {
-            format!("cannot read the token file {}: {error}", point::text::escape::path(path))
+            format!("cannot read the token file {}: {error}", backup::text::escape::path(path))
         }
         AuthError::InvalidBasicAuth(_) | AuthError::InvalidBearerToken(_) => {
             "the token or password contains invalid characters".to_owned()

@@ -117,7 +117,7 @@ fn expand_home(path: PathBuf, home: Option<&Path>) -> PathBuf {
 
 /// Reads and merges the files. Also returns a description of them for error messages.
 pub(crate) fn read(files: &[PathBuf]) -> Result<(Kubeconfig, String), ApiFailure> {
-    let shown: Vec<String> = files.iter().map(point::text::escape::path).collect();
+    let shown: Vec<String> = files.iter().map(backup::text::escape::path).collect();
     let what = format!("the kubeconfig {}", shown.join(" merged with "));
     let merge = |merged: Kubeconfig, path: &PathBuf| merged.merge(read_one(path)?);
     match files.iter().try_fold(Kubeconfig::default(), merge) {
@@ -147,7 +147,7 @@ fn embed_pem<T: From<String>>(path: Option<&str>, data: &mut Option<T>) -> Resul
     match InputLimit::PEM.read(path) {
         Ok(pem) => *data = Some(BASE64_STANDARD.encode(&*pem).into()),
         Err(error) if input_file::is_too_large(&error) => {
-            return Err(format!("cannot read {}: {error}", point::text::escape::path(path)));
+            return Err(format!("cannot read {}: {error}", backup::text::escape::path(path)));
         }
         Err(_) => {}
     }

@@ -27,7 +27,7 @@ use ::kube::api::{GetParams, ListParams, Request};
 use ::kube::config::{KubeConfigOptions, Kubeconfig};
 use ::kube::core::Status;
 use backon::{ExponentialBuilder, Retryable};
-use point::source::KubeConnection;
+use backup::source::KubeConnection;
 use proto::certificate_time;
 use proto_types::Code;
 use serde::de::DeserializeOwned;
@@ -182,7 +182,7 @@ pub struct KubeApi {
     /// Maximum number of retries.
     tries_max: usize,
     /// The log of the restore that writes through this client.
-    pub(crate) write_log: Option<point::restore::WriteLog>,
+    pub(crate) write_log: Option<backup::restore::WriteLog>,
     /// The concurrency limit that the clones of a restore's client share.
     throttle: Option<Arc<RequestThrottle>>,
 }

@@ -6,9 +6,9 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use ::kube::api::{GetParams, ObjectMeta, PostParams, Request};
+use backup::source::SecretLocation;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
-use point::source::SecretLocation;
 use serde_json::Value;
 
 use super::{ApiFailure, KubeApi, RequestDescription};

@@ -3,8 +3,8 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use bundle::{Item, Manifest, ProofState};
-use point::source::{ObservedPoint, PointListener};
+use backup::source::{BackupListener, ObservedBackup};
+use bundle::{Completeness, Item, Manifest};
 use proto_types::Sequence;
 
 use super::internal_state::{BackedUpState, InternalState};
@@ -14,7 +14,7 @@ use crate::MonitoredController;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct BackupCoverage {
     /// The newest complete backup seen with the controller's objects, and their number.
-    pub(crate) point: Option<(Sequence, u64)>,
+    pub(crate) backup: Option<(Sequence, u64)>,
     /// For a controller with internal state, the newest backup in which that state's source is
     /// complete.
     pub(crate) exported: Option<Sequence>,
@@ -31,15 +31,15 @@ pub(crate) struct BackupCoverage {
 impl BackupCoverage {
     fn update(
         &mut self,
-        point: Sequence,
+        backup: Sequence,
         BackedUpState { things, key_secret, init_config }: BackedUpState,
     ) {
         // A backup without the Secret does not invalidate earlier backups that have it.
         self.key_secret = self.key_secret.filter(|is| *is).or(key_secret);
         self.init_config = init_config;
-        self.newest = self.newest.max(Some(point));
+        self.newest = self.newest.max(Some(backup));
         if things > 0 {
-            self.point = self.point.max(Some((point, things)));
+            self.backup = self.backup.max(Some((backup, things)));
         }
     }
 }
@@ -69,8 +69,9 @@ impl CoverageTracker {
     }
 
     fn is_complete(&self, manifest: &Manifest) -> bool {
-        let mut proofs = manifest.proofs.iter();
-        proofs.any(|proof| proof.source == self.source && proof.state == ProofState::Proved)
+        let mut source_statuses = manifest.source_statuses.iter();
+        source_statuses
+            .any(|status| status.source == self.source && status.state == Completeness::Complete)
     }
 
     fn coverage_in(&self, manifest: &Manifest) -> BackedUpState {
@@ -115,21 +116,21 @@ impl CoverageTracker {
     }
 }
 
-impl PointListener for CoverageTracker {
-    fn on_point(&self, point: &ObservedPoint) {
-        let held = self.coverage_in(&point.manifest);
+impl BackupListener for CoverageTracker {
+    fn on_backup(&self, backup: &ObservedBackup) {
+        let held = self.coverage_in(&backup.manifest);
         let mut holding = self.holding.lock().unwrap_or_else(PoisonError::into_inner);
-        if self.own.is_some() && held.things > 0 && self.is_complete(&point.manifest) {
-            holding.exported = holding.exported.max(Some(point.sequence));
+        if self.own.is_some() && held.things > 0 && self.is_complete(&backup.manifest) {
+            holding.exported = holding.exported.max(Some(backup.sequence));
         }
-        holding.update(point.sequence, held);
+        holding.update(backup.sequence, held);
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use bundle::{FileTime, ItemKey, ItemKind, ManifestForm, ManifestTotals, Proof};
-    use point::patterns::Patterns;
+    use backup::patterns::Patterns;
+    use bundle::{FileTime, ItemKey, ItemKind, ManifestForm, ManifestTotals, SourceStatus};
     use proto_types::{BundleId, LogTime};
 
     use super::*;
@@ -151,7 +152,7 @@ mod tests {
         }
     }
 
-    fn manifest(paths: &[&str], state: ProofState) -> Manifest {
+    fn manifest(paths: &[&str], state: Completeness) -> Manifest {
         let item = |path: &&str| Item {
             key: ItemKey { source: "kubernetes".to_owned(), path: path.as_bytes().to_vec() },
             kind: ItemKind::Object,
@@ -173,7 +174,7 @@ mod tests {
             form: ManifestForm::Full,
             totals: ManifestTotals::of(&items),
             items,
-            proofs: vec![Proof { source: "kubernetes".to_owned(), state }],
+            source_statuses: vec![SourceStatus { source: "kubernetes".to_owned(), state }],
             metadata: Default::default(),
         }
     }
@@ -184,20 +185,20 @@ mod tests {
         let note = |number, paths: &[&str], state| {
             let manifest = std::sync::Arc::new(manifest(paths, state));
             let (sequence, committed) = (Sequence::new(number), LogTime::ZERO);
-            let point = ObservedPoint { sequence, committed, manifest, is_partial: false };
-            record.on_point(&point);
+            let backup = ObservedBackup { sequence, committed, manifest, is_partial: false };
+            record.on_backup(&backup);
             let holding = record.get();
-            (holding.key_secret, holding.point.map(|(point, objects)| (point.get(), objects)))
+            (holding.key_secret, holding.backup.map(|(backup, objects)| (backup.get(), objects)))
         };
         assert_eq!(
-            note(1, &["core/ConfigMap/nv/a"], ProofState::Proved),
+            note(1, &["core/ConfigMap/nv/a"], Completeness::Complete),
             (Some(false), Some((1, 1)))
         );
         assert_eq!(
-            note(2, &["core/Secret/nv/store"], ProofState::Proved),
+            note(2, &["core/Secret/nv/store"], Completeness::Complete),
             (Some(true), Some((1, 1)))
         );
-        let away = || ProofState::Failed("out of reach".to_owned());
+        let away = || Completeness::Failed("out of reach".to_owned());
         assert_eq!(note(3, &["core/ConfigMap/nv/a"], away()), (Some(true), Some((1, 1))));
         // The previous agent had already seen the Secret.
         assert_eq!(

@@ -1,7 +1,7 @@
 //! Builds the findings about controllers. Coordinators can read findings, so they use the
 //! controller's configured label and never name an object (invariant K1).
 
-use point::source::findings::{raise, raise_as};
+use backup::source::findings::{raise, raise_as};
 use proto::v1;
 use proto_types::{FindingKind, Sequence, Severity};
 
@@ -44,23 +44,23 @@ pub(crate) fn for_issue(
             subject,
             "no replica has been ready for at least 15 s, although replicas are desired",
         ),
-        ControllerIssue::Empty(point) => {
+        ControllerIssue::Empty(backup) => {
             let message = match flag {
                 Some(_) => {
                     format!(
                         "the controller is running again, but its configuration is missing; backup \
-                        {point} contains it"
+                        {backup} contains it"
                     )
                 }
                 None => {
                     format!(
-                        "the controller is running again, but its objects are missing; backup {point} \
+                        "the controller is running again, but its objects are missing; backup {backup} \
                         contains them"
                     )
                 }
             };
             let mut finding =
-                with_command(flag, Some(point), raise(&kinds::CONTROLLER_EMPTY, subject, message));
+                with_command(flag, Some(backup), raise(&kinds::CONTROLLER_EMPTY, subject, message));
             if is_automatic {
                 finding.remedy =
                     "the agent restores them automatically; no action is needed unless this \
@@ -72,16 +72,16 @@ pub(crate) fn for_issue(
     }
 }
 
-/// Builds the finding for a case that an agent without persisted state leaves to the user. `point`
+/// Builds the finding for a case that an agent without persisted state leaves to the user. `backup`
 /// contains objects that newer backups lack; `None` means that a restore was interrupted.
 pub(crate) fn needs_decision(
     subject: &str,
-    point: Option<Sequence>,
+    backup: Option<Sequence>,
     flag: Option<&str>,
 ) -> v1::Finding {
-    let message = match point {
-        Some(point) => format!(
-            "the controller's objects are in backup {point} but not in newer backups; the agent \
+    let message = match backup {
+        Some(backup) => format!(
+            "the controller's objects are in backup {backup} but not in newer backups; the agent \
              has no record of that period and cannot tell whether the deletion was intended"
         ),
         None => {
@@ -90,17 +90,17 @@ pub(crate) fn needs_decision(
                 .to_owned()
         }
     };
-    with_command(flag, point, raise(&kinds::CONTROLLER_IN_DOUBT, subject, message))
+    with_command(flag, backup, raise(&kinds::CONTROLLER_IN_DOUBT, subject, message))
 }
 
 /// Substitutes this controller's `restore` flag and the backup in the suggested fix.
 fn with_command(
     flag: Option<&str>,
-    point: Option<Sequence>,
+    backup: Option<Sequence>,
     mut finding: v1::Finding,
 ) -> v1::Finding {
     let remedy = finding.remedy.replace(TO_CLUSTER, flag.unwrap_or(TO_CLUSTER));
-    let number = point.map_or("NUMBER".to_owned(), |point| point.to_string());
+    let number = backup.map_or("NUMBER".to_owned(), |backup| backup.to_string());
     finding.remedy = remedy.replace("NUMBER", &number);
     finding
 }

@@ -46,7 +46,8 @@ pub(crate) enum ControllerIssue {
 #[serde(deny_unknown_fields)]
 pub(crate) struct PersistedHealth {
     /// The newest complete backup that contains the controller's objects.
-    pub(crate) point: Option<Sequence>,
+    #[serde(rename = "point")]
+    pub(crate) backup: Option<Sequence>,
     /// Number of objects in that backup.
     #[serde(default)]
     pub(crate) objects: u64,
@@ -105,54 +106,54 @@ impl ControllerHealth {
 
     /// Returns the backup to restore from if newer backups lack its objects, with the hold duration
     /// in milliseconds.
-    pub(crate) fn point_to_hold(&self, newest: Option<Sequence>) -> Option<(Sequence, u64)> {
-        let point = self.kept.point.filter(|point| Some(*point) < newest)?;
+    pub(crate) fn backup_to_hold(&self, newest: Option<Sequence>) -> Option<(Sequence, u64)> {
+        let backup = self.kept.backup.filter(|backup| Some(*backup) < newest)?;
         match (self.is_running(), self.objects) {
             // Either a few objects were deleted on purpose, or a gradual loss is starting.
             (true, Some((ObjectPresence::Held, _))) => {
-                self.fewer.map(|_| (point, DOUBT_HOLD_MILLIS))
+                self.fewer.map(|_| (backup, DOUBT_HOLD_MILLIS))
             }
-            _ => Some((point, HOLD_MILLIS)),
+            _ => Some((backup, HOLD_MILLIS)),
         }
     }
 
     /// Records the object count of a complete backup.
-    pub(crate) fn record_point(&mut self, now: u64, point: Sequence, objects: u64) {
-        if Some(point) == self.kept.point {
+    pub(crate) fn record_backup(&mut self, now: u64, backup: Sequence, objects: u64) {
+        if Some(backup) == self.kept.backup {
             // State persisted by an older agent has no count.
             self.kept.objects = self.kept.objects.max(objects);
         }
-        if Some(point) <= self.kept.unwanted || Some(point) <= self.kept.point {
+        if Some(backup) <= self.kept.unwanted || Some(backup) <= self.kept.backup {
             return;
         }
-        if self.kept.point.is_some() && objects < self.kept.objects {
+        if self.kept.backup.is_some() && objects < self.kept.objects {
             // Each new minimum may be another step in a failure.
             let (least, since) = match self.fewer {
                 Some((_, least, since)) if objects >= least => (least, since),
                 _ => (objects, now),
             };
-            self.fewer = Some((point, least, since));
+            self.fewer = Some((backup, least, since));
         } else {
-            (self.kept.point, self.kept.objects, self.fewer) = (Some(point), objects, None);
+            (self.kept.backup, self.kept.objects, self.fewer) = (Some(backup), objects, None);
         }
     }
 
     /// Records a backup with a complete export of the controller's internal state. If the controller
     /// was running with that state when the backup appeared, a lower object count is intentional.
-    pub(crate) fn record_export(&mut self, now: u64, point: Sequence, objects: u64) {
-        let is_new = Some(point) > self.kept.point.max(self.fewer.map(|(point, _, _)| point));
+    pub(crate) fn record_export(&mut self, now: u64, backup: Sequence, objects: u64) {
+        let is_new = Some(backup) > self.kept.backup.max(self.fewer.map(|(backup, _, _)| backup));
         let has_state = matches!(self.objects, Some((ObjectPresence::Held, _)));
         if is_new && self.is_running() && has_state {
-            self.set_restore_point(point, objects);
+            self.set_restore_backup(backup, objects);
         } else {
-            self.record_point(now, point, objects);
+            self.record_backup(now, backup, objects);
         }
     }
 
     /// Sets the backup to restore from, regardless of the object counts of other backups.
-    pub(crate) fn set_restore_point(&mut self, point: Sequence, objects: u64) {
-        if Some(point) > self.kept.unwanted {
-            (self.kept.point, self.kept.objects, self.fewer) = (Some(point), objects, None);
+    pub(crate) fn set_restore_backup(&mut self, backup: Sequence, objects: u64) {
+        if Some(backup) > self.kept.unwanted {
+            (self.kept.backup, self.kept.objects, self.fewer) = (Some(backup), objects, None);
         }
     }
 
@@ -196,10 +197,10 @@ impl ControllerHealth {
 
     /// Accepts a lower object count once the controller has kept running with it.
     fn accept_fewer(&mut self, now: u64) {
-        if let Some((point, objects, since)) = self.fewer
+        if let Some((backup, objects, since)) = self.fewer
             && now.saturating_sub(since) >= UNWANTED_MILLIS
         {
-            (self.kept.point, self.kept.objects, self.fewer) = (Some(point), objects, None);
+            (self.kept.backup, self.kept.objects, self.fewer) = (Some(backup), objects, None);
         }
     }
 
@@ -255,13 +256,13 @@ impl ControllerHealth {
                 None
             }
             ObjectPresence::Empty if self.away => {
-                self.kept.point.filter(|_| lasted >= EMPTY_MILLIS).map(ControllerIssue::Empty)
+                self.kept.backup.filter(|_| lasted >= EMPTY_MILLIS).map(ControllerIssue::Empty)
             }
             ObjectPresence::Empty => {
                 self.kept.taken_away = true;
                 if lasted >= UNWANTED_MILLIS {
-                    let newest = self.fewer.take().map(|(point, _, _)| point);
-                    let unwanted = newest.max(self.kept.point.take());
+                    let newest = self.fewer.take().map(|(backup, _, _)| backup);
+                    let unwanted = newest.max(self.kept.backup.take());
                     (self.kept.unwanted, self.kept.objects) = (unwanted.or(self.kept.unwanted), 0);
                 }
                 None
@@ -291,7 +292,7 @@ mod tests {
     const DOWN: Option<(u64, u64)> = Some((3, 0));
     const UP: Option<(u64, u64)> = Some((3, 1));
 
-    fn point(number: u64) -> Sequence {
+    fn backup(number: u64) -> Sequence {
         Sequence::new(number)
     }
 
@@ -314,37 +315,37 @@ mod tests {
         memory
     }
 
-    fn state_with_point(number: u64) -> PersistedHealth {
-        PersistedHealth { point: Some(point(number)), ..PersistedHealth::default() }
+    fn state_with_backup(number: u64) -> PersistedHealth {
+        PersistedHealth { backup: Some(backup(number)), ..PersistedHealth::default() }
     }
 
     #[test]
     fn kubernetes_controller_is_stopped_after_15s_unless_scaled_down() {
-        run_scenario(state_with_point(7), &[(5, UP, Held, None), (14, DOWN, Held, None)]);
+        run_scenario(state_with_backup(7), &[(5, UP, Held, None), (14, DOWN, Held, None)]);
         run_scenario(
-            state_with_point(7),
+            state_with_backup(7),
             &[(5, UP, Held, None), (15, DOWN, Held, Some(ControllerIssue::Stopped))],
         );
         // The timer resets each time the controller becomes ready.
         run_scenario(
-            state_with_point(7),
+            state_with_backup(7),
             &[(10, DOWN, Held, None), (1, UP, Held, None), (10, DOWN, Held, None)],
         );
-        run_scenario(state_with_point(7), &[(600, OFF, Held, None)]);
+        run_scenario(state_with_backup(7), &[(600, OFF, Held, None)]);
         run_scenario(
-            state_with_point(7),
+            state_with_backup(7),
             &[(14, GONE, Held, None), (1, GONE, Held, Some(ControllerIssue::Missing))],
         );
         // Deletion and reinstallation count as one continuous downtime.
         run_scenario(
-            state_with_point(7),
+            state_with_backup(7),
             &[(9, GONE, Held, None), (5, DOWN, Held, Some(ControllerIssue::Stopped))],
         );
     }
 
     #[test]
     fn kubernetes_controller_restarted_without_objects_is_detected() {
-        let back = Some(ControllerIssue::Empty(point(7)));
+        let back = Some(ControllerIssue::Empty(backup(7)));
         // The controller is stopped, scaled down or deleted, and returns without its objects.
         for away in [(20, DOWN), (1, OFF), (20, GONE)] {
             let (seconds, replicas) = away;
@@ -359,15 +360,15 @@ mod tests {
                 (4, UP, Empty, None),
                 (0, UP, Empty, back),
             ];
-            run_scenario(state_with_point(7), &scenario);
+            run_scenario(state_with_backup(7), &scenario);
         }
         // Unreadable objects are never considered empty.
         let unread =
             [(20, DOWN, Unknown, Some(ControllerIssue::Stopped)), (600, UP, Unknown, None)];
-        run_scenario(state_with_point(7), &unread);
+        run_scenario(state_with_backup(7), &unread);
         // Another tool recreates the objects.
         run_scenario(
-            state_with_point(7),
+            state_with_backup(7),
             &[(1, OFF, Empty, None), (3, UP, Empty, None), (60, UP, Held, None)],
         );
         // The controller never had any objects.
@@ -376,50 +377,53 @@ mod tests {
             &[(20, DOWN, Empty, Some(ControllerIssue::Stopped)), (60, UP, Empty, None)],
         );
         // After an agent restart, the newest known backup decides.
-        run_scenario(state_with_point(7), &[(6, UP, Empty, back)]);
+        run_scenario(state_with_backup(7), &[(6, UP, Empty, back)]);
     }
 
     #[test]
     fn kubernetes_objects_deleted_from_running_controller_stay_deleted() {
         let scenario = [(5, UP, Held, None), (59, UP, Empty, None)];
-        let memory = run_scenario(state_with_point(7), &scenario);
+        let memory = run_scenario(state_with_backup(7), &scenario);
         // The backup is not forgotten immediately, because the controller may be about to fail.
-        assert_eq!(memory.persisted(), PersistedHealth { taken_away: true, ..state_with_point(7) });
+        assert_eq!(
+            memory.persisted(),
+            PersistedHealth { taken_away: true, ..state_with_backup(7) }
+        );
         let mut memory =
-            run_scenario(state_with_point(7), &[(5, UP, Held, None), (61, UP, Empty, None)]);
+            run_scenario(state_with_backup(7), &[(5, UP, Held, None), (61, UP, Empty, None)]);
         let unwanted = PersistedHealth {
-            unwanted: Some(point(7)),
+            unwanted: Some(backup(7)),
             taken_away: true,
             ..PersistedHealth::default()
         };
         assert_eq!(memory.persisted(), unwanted);
         // That backup still exists, but only newer ones are considered.
-        memory.record_point(0, point(7), 1);
+        memory.record_backup(0, backup(7), 1);
         assert_eq!(memory.persisted(), unwanted);
-        memory.record_point(0, point(8), 1);
-        assert_eq!(memory.persisted().point, Some(point(8)));
+        memory.record_backup(0, backup(8), 1);
+        assert_eq!(memory.persisted().backup, Some(backup(8)));
         // The deletion is still respected after an agent restart.
         run_scenario(
-            PersistedHealth { taken_away: true, ..state_with_point(7) },
+            PersistedHealth { taken_away: true, ..state_with_backup(7) },
             &[(70, UP, Empty, None)],
         );
         // It is also respected after a controller restart.
         let scenario = [(5, UP, Held, None), (10, UP, Empty, None), (5, OFF, Empty, None)];
-        run_scenario(state_with_point(7), &[&scenario[..], &[(20, UP, Empty, None)]].concat());
+        run_scenario(state_with_backup(7), &[&scenario[..], &[(20, UP, Empty, None)]].concat());
         // The objects disappeared shortly before the controller failed, so the loss was unintended.
         let scenario = [
             (5, UP, Held, None),
             (20, UP, Empty, None),
             (20, DOWN, Empty, Some(ControllerIssue::Stopped)),
-            (6, UP, Empty, Some(ControllerIssue::Empty(point(7)))),
+            (6, UP, Empty, Some(ControllerIssue::Empty(backup(7)))),
         ];
-        run_scenario(state_with_point(7), &scenario);
+        run_scenario(state_with_backup(7), &scenario);
     }
 
     #[test]
     fn kubernetes_controller_long_unobserved_may_have_failed() {
-        for (seconds, expected) in [(14, None), (15, Some(ControllerIssue::Empty(point(7))))] {
-            let mut memory = run_scenario(state_with_point(7), &[(5, UP, Held, None)]);
+        for (seconds, expected) in [(14, None), (15, Some(ControllerIssue::Empty(backup(7))))] {
+            let mut memory = run_scenario(state_with_backup(7), &[(5, UP, Held, None)]);
             for now in 6..=6 + seconds {
                 memory.record_unobserved(now * 1000);
             }
@@ -434,54 +438,58 @@ mod tests {
     }
 
     #[test]
-    fn kubernetes_newest_point_that_holds_the_objects_is_remembered() {
-        let mut memory = ControllerHealth::new(state_with_point(7));
-        memory.record_point(0, point(9), 1);
-        memory.record_point(0, point(8), 1);
-        assert_eq!(memory.persisted().point, Some(point(9)));
+    fn kubernetes_newest_backup_that_holds_the_objects_is_remembered() {
+        let mut memory = ControllerHealth::new(state_with_backup(7));
+        memory.record_backup(0, backup(9), 1);
+        memory.record_backup(0, backup(8), 1);
+        assert_eq!(memory.persisted().backup, Some(backup(9)));
     }
 
     #[test]
     fn kubernetes_export_with_fewer_objects_needs_a_healthy_controller() {
-        let all = PersistedHealth { objects: 5, ..state_with_point(29) };
+        let all = PersistedHealth { objects: 5, ..state_with_backup(29) };
         for (replicas, objects, expected) in
             [(UP, Held, 31), (UP, Unknown, 29), (UP, Empty, 29), (DOWN, Held, 29), (GONE, Held, 29)]
         {
             let mut memory =
                 run_scenario(all, &[(5, UP, Held, None), (1, replicas, objects, None)]);
-            memory.record_export(8_000, point(31), 4);
+            memory.record_export(8_000, backup(31), 4);
             // A recovery does not change the verdict on that backup.
             memory.observe(9_000, ControllerObservation { replicas: UP, objects: Held });
-            memory.record_export(10_000, point(31), 4);
-            assert_eq!(memory.persisted().point, Some(point(expected)), "{replicas:?} {objects:?}");
+            memory.record_export(10_000, backup(31), 4);
+            assert_eq!(
+                memory.persisted().backup,
+                Some(backup(expected)),
+                "{replicas:?} {objects:?}"
+            );
         }
     }
 
     #[test]
-    fn kubernetes_points_taken_during_gradual_loss_are_ignored() {
-        let all = PersistedHealth { objects: 500, ..state_with_point(100) };
+    fn kubernetes_backups_taken_during_gradual_loss_are_ignored() {
+        let all = PersistedHealth { objects: 500, ..state_with_backup(100) };
         let mut memory = run_scenario(all, &[(5, UP, Held, None)]);
-        memory.record_point(5_000, point(101), 300);
+        memory.record_backup(5_000, backup(101), 300);
         // The controller fails with its objects and returns without any.
         for (now, replicas, objects) in
             [(6_000, UP, Held), (7_000, DOWN, Held), (80_000, DOWN, Empty), (90_000, UP, Empty)]
         {
             memory.observe(now, ControllerObservation { replicas, objects });
         }
-        memory.record_point(81_000, point(102), 3);
+        memory.record_backup(81_000, backup(102), 3);
         let issue = memory.observe(96_000, ControllerObservation { replicas: UP, objects: Empty });
-        assert_eq!(issue, Some(ControllerIssue::Empty(point(100))));
+        assert_eq!(issue, Some(ControllerIssue::Empty(backup(100))));
 
         // Some objects are deleted and the controller keeps running, so the deletion is
         // intentional.
         let mut memory = run_scenario(all, &[(5, UP, Held, None)]);
-        memory.record_point(5_000, point(101), 300);
-        memory.record_point(30_000, point(102), 299);
+        memory.record_backup(5_000, backup(101), 300);
+        memory.record_backup(30_000, backup(102), 299);
         for (now, expected) in [(89_000, 100), (90_000, 102)] {
             memory.observe(now, ControllerObservation { replicas: UP, objects: Held });
-            assert_eq!(memory.persisted().point, Some(point(expected)), "{now}");
+            assert_eq!(memory.persisted().backup, Some(backup(expected)), "{now}");
         }
-        memory.record_point(91_000, point(103), 299);
-        assert_eq!(memory.persisted().point, Some(point(103)));
+        memory.record_backup(91_000, backup(103), 299);
+        assert_eq!(memory.persisted().backup, Some(backup(103)));
     }
 }

@@ -8,12 +8,12 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use backup::history::{self, BackupView, HistoryItemFilter, HistoryReader};
+use backup::opened::OpenedBackup;
+use backup::progress::NoProgress;
+use backup::source::{AgentBackupAccess, GuardError};
+use backup::store::{BackupInfo, StoreError};
 use bundle::{Item, Manifest, ManifestForm, ManifestTotals};
-use point::history::{self, BackupView, HistoryItemFilter, HistoryReader};
-use point::opened::OpenedPoint;
-use point::point_store::{PointInfo, StoreError};
-use point::progress::NoProgress;
-use point::source::{AgentBackupAccess, GuardError};
 use proto::env::Env;
 use proto::v1;
 use proto::v1::catalog_client::CatalogClient;
@@ -108,13 +108,13 @@ impl ControllerHistorySearch {
     }
 
     /// Processes the next older backup, given its object count.
-    fn visit(&mut self, point: Sequence, at_ms: u64, objects: u64) -> ControlFlow<()> {
+    fn visit(&mut self, backup: Sequence, at_ms: u64, objects: u64) -> ControlFlow<()> {
         let known = self.found.map_or(0, |(_, objects)| objects);
         if objects < known {
             return ControlFlow::Break(());
         }
         if objects > known {
-            (self.found, self.span_ms.1) = (Some((point, objects)), self.span_ms.0);
+            (self.found, self.span_ms.1) = (Some((backup, objects)), self.span_ms.0);
         }
         self.span_ms.0 = at_ms;
         let is_over = if self.found.is_none() {
@@ -135,10 +135,10 @@ impl ControllerHistorySearch {
     fn verdict(&self) -> HistoryVerdict {
         match (self.found, self.gone_ms) {
             (None, _) => HistoryVerdict::Nothing,
-            (Some((point, _)), Some(gone_ms)) if !self.reported.lost_in_failure(gone_ms) => {
-                HistoryVerdict::InDoubt(point)
+            (Some((backup, _)), Some(gone_ms)) if !self.reported.lost_in_failure(gone_ms) => {
+                HistoryVerdict::InDoubt(backup)
             }
-            (Some((point, objects)), _) => HistoryVerdict::Wanted(point, objects),
+            (Some((backup, objects)), _) => HistoryVerdict::Wanted(backup, objects),
         }
     }
 }
@@ -164,7 +164,7 @@ pub(super) async fn search_history(
 
 async fn read_back(
     access: &AgentBackupAccess,
-    through: &OpenedPoint,
+    through: &OpenedBackup,
     record: &Arc<CoverageTracker>,
     search: &mut ControllerHistorySearch,
 ) -> Result<(), AutoRestoreError> {
@@ -180,12 +180,12 @@ async fn read_back(
         });
         let page = listing.await.map_err(StoreError::from)?;
         // Backups from an earlier key lineage cannot be decrypted here.
-        let points =
-            page.points.into_iter().filter(|point| point.lineage == through.info().lineage);
-        let points = points.map(|point| PointInfo::from_wire(through.info().fleet, point));
-        let points = points.collect::<Result<Vec<_>, _>>()?;
+        let backups =
+            page.points.into_iter().filter(|backup| backup.lineage == through.info().lineage);
+        let backups = backups.map(|backup| BackupInfo::from_wire(through.info().fleet, backup));
+        let backups = backups.collect::<Result<Vec<_>, _>>()?;
         let mut flow = ControlFlow::Continue(());
-        let see = |BackupView { info, items, proofs, .. }| {
+        let see = |BackupView { info, items, source_statuses, .. }| {
             let items: Vec<Item> = items.iter().cloned().collect();
             let (sequence, key_bundle, totals) =
                 (info.sequence, info.key_bundle, ManifestTotals::of(&items));
@@ -195,7 +195,7 @@ async fn read_back(
                 form: ManifestForm::Full,
                 totals,
                 items,
-                proofs,
+                source_statuses,
                 metadata: Default::default(),
             };
             if let Some(objects) = record.record_earlier(&manifest) {
@@ -203,7 +203,7 @@ async fn read_back(
             }
             flow
         };
-        history::walk(&reader, &points, Some(&wanted), &NoProgress, see).await?;
+        history::walk(&reader, &backups, Some(&wanted), &NoProgress, see).await?;
         if flow.is_break() || page.next_page_token.is_empty() {
             return Ok(());
         }
@@ -217,12 +217,12 @@ mod tests {
 
     const NOW: u64 = 1_000_000;
 
-    /// Runs a search and returns its result with the number of backups read. `points` holds the age
+    /// Runs a search and returns its result with the number of backups read. `backups` holds the age
     /// in seconds and the object count of each backup, oldest first, numbered from 1.
-    fn recalled(reported: PreviousFindings, points: &[(u64, u64)]) -> (HistoryVerdict, usize) {
+    fn recalled(reported: PreviousFindings, backups: &[(u64, u64)]) -> (HistoryVerdict, usize) {
         let mut search = ControllerHistorySearch::new(reported, NOW * 1000, false);
         let mut read = 0;
-        let _ = points.iter().enumerate().rev().try_for_each(|(at, (ago, objects))| {
+        let _ = backups.iter().enumerate().rev().try_for_each(|(at, (ago, objects))| {
             read += 1;
             search.visit(Sequence::new(at as u64 + 1), (NOW - ago) * 1000, *objects)
         });
@@ -237,41 +237,41 @@ mod tests {
             if search.visit(Sequence::new(2), at_ms, 4).is_continue() {
                 assert!(search.visit(Sequence::new(1), 0, 5).is_break());
             }
-            let (point, objects) = expected;
-            assert_eq!(search.verdict(), HistoryVerdict::Wanted(Sequence::new(point), objects));
+            let (backup, objects) = expected;
+            assert_eq!(search.verdict(), HistoryVerdict::Wanted(Sequence::new(backup), objects));
         }
     }
 
     #[test]
     fn kubernetes_objects_are_restored_only_if_lost_with_controller() {
-        let (silent, point) = (PreviousFindings::default(), Sequence::new);
+        let (silent, backup) = (PreviousFindings::default(), Sequence::new);
         let empty = PreviousFindings { is_empty: true, ..silent };
         let fell =
             |ago: u64| PreviousFindings { down_since_ms: Some((NOW - ago) * 1000), ..silent };
         let gone = [(9000, 4), (8000, 5), (3000, 0), (10, 0)];
         let long_gone = [(900_000, 5), (800_000, 0), (700_000, 0), (10, 0)];
         let one_by_one = [(9000, 500), (3002, 300), (3001, 7), (3000, 0)];
-        for (reported, points, expected) in [
-            (empty, &gone[..], (HistoryVerdict::Wanted(point(2), 5), 3)),
-            (fell(3100), &gone, (HistoryVerdict::Wanted(point(2), 5), 4)),
-            (fell(2950), &gone, (HistoryVerdict::Wanted(point(2), 5), 3)),
+        for (reported, backups, expected) in [
+            (empty, &gone[..], (HistoryVerdict::Wanted(backup(2), 5), 3)),
+            (fell(3100), &gone, (HistoryVerdict::Wanted(backup(2), 5), 4)),
+            (fell(2950), &gone, (HistoryVerdict::Wanted(backup(2), 5), 3)),
             // The controller ran without the objects for a minute, or there is no record.
-            (fell(2940), &gone, (HistoryVerdict::InDoubt(point(2)), 3)),
-            (silent, &gone, (HistoryVerdict::InDoubt(point(2)), 3)),
+            (fell(2940), &gone, (HistoryVerdict::InDoubt(backup(2)), 3)),
+            (silent, &gone, (HistoryVerdict::InDoubt(backup(2)), 3)),
             (silent, &long_gone, (HistoryVerdict::Nothing, 2)),
-            (empty, &long_gone, (HistoryVerdict::Wanted(point(1), 5), 4)),
-            (empty, &one_by_one, (HistoryVerdict::Wanted(point(1), 500), 4)),
+            (empty, &long_gone, (HistoryVerdict::Wanted(backup(1), 5), 4)),
+            (empty, &one_by_one, (HistoryVerdict::Wanted(backup(1), 500), 4)),
             // Some objects were deleted long before the failure, and some after it.
             (
                 empty,
                 &[(9000, 500), (5000, 300), (3000, 0)],
-                (HistoryVerdict::Wanted(point(2), 300), 2),
+                (HistoryVerdict::Wanted(backup(2), 300), 2),
             ),
-            (fell(5010), &[(9000, 500), (5000, 300)], (HistoryVerdict::Wanted(point(1), 500), 2)),
+            (fell(5010), &[(9000, 500), (5000, 300)], (HistoryVerdict::Wanted(backup(1), 500), 2)),
             (empty, &[(20, 0)], (HistoryVerdict::Nothing, 1)),
         ] {
-            assert_eq!(recalled(reported, points).0, expected.0, "{reported:?} {points:?}");
-            assert!(recalled(reported, points).1 <= expected.1, "{reported:?} {points:?}");
+            assert_eq!(recalled(reported, backups).0, expected.0, "{reported:?} {backups:?}");
+            assert!(recalled(reported, backups).1 <= expected.1, "{reported:?} {backups:?}");
         }
     }
 }

@@ -4,8 +4,8 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use backup::restore::RestoreTarget;
 use bundle::{Item, Manifest};
-use point::restore::RestoreTarget;
 use proto::env::BoxFuture;
 
 use super::workload_watch::SharedObservation;

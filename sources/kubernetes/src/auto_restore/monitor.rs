@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use backup::source::{BackupListener, GuardContext, GuardError, GuardHost, SourceGuard};
 use futures::FutureExt;
-use point::source::{GuardContext, GuardError, GuardHost, PointListener, SourceGuard};
 use proto::env::{BoxFuture, Env};
 use proto::v1;
 use proto_types::{Code, FindingKind, Sequence};
@@ -135,17 +135,17 @@ impl SourceGuard for ControllerGuard {
         format!("{}/{}", self.source, self.controller.name)
     }
 
-    fn listener(&self) -> Arc<dyn PointListener> {
+    fn listener(&self) -> Arc<dyn BackupListener> {
         self.record.clone()
     }
 
     fn current_findings(&mut self, now: u64) -> Vec<v1::Finding> {
         let holding = self.record.get();
-        match holding.point {
-            Some((point, objects)) if holding.exported == Some(point) => {
-                self.memory.record_export(now, point, objects);
+        match holding.backup {
+            Some((backup, objects)) if holding.exported == Some(backup) => {
+                self.memory.record_export(now, backup, objects);
             }
-            Some((point, objects)) => self.memory.record_point(now, point, objects),
+            Some((backup, objects)) => self.memory.record_backup(now, backup, objects),
             None => {}
         }
         // An unknown state must not be mistaken for a stopped workload.
@@ -162,8 +162,8 @@ impl SourceGuard for ControllerGuard {
         let flag = self.place.own().map(|own| own.restore_flag());
         let issue = self.issue.map(|issue| findings::for_issue(issue, &label, is_automatic, flag));
         let mut findings: Vec<v1::Finding> = issue.into_iter().collect();
-        if let Some((point, code)) = self.failures.last {
-            findings.push(findings::not_restored(&label, point, code.as_str(), flag));
+        if let Some((backup, code)) = self.failures.last {
+            findings.push(findings::not_restored(&label, backup, code.as_str(), flag));
         }
         if let Some(workload) = &workload {
             let init_config = self.controller.init_config.as_ref();
@@ -199,10 +199,10 @@ impl SourceGuard for ControllerGuard {
             || is_unread
     }
 
-    fn points_to_hold(&self) -> Vec<(Sequence, u64)> {
-        let unfinished = self.unfinished.iter().flat_map(|begun| [begun.point, begun.safety]);
-        let unfinished = unfinished.map(|point| (point, health::HOLD_MILLIS));
-        unfinished.chain(self.memory.point_to_hold(self.record.get().newest)).collect()
+    fn backups_to_hold(&self) -> Vec<(Sequence, u64)> {
+        let unfinished = self.unfinished.iter().flat_map(|begun| [begun.backup, begun.safety]);
+        let unfinished = unfinished.map(|backup| (backup, health::HOLD_MILLIS));
+        unfinished.chain(self.memory.backup_to_hold(self.record.get().newest)).collect()
     }
 
     fn persistent_state(&self) -> Value {
@@ -322,7 +322,7 @@ impl ControllerGuard {
             &service.list_open_findings().await.map_err(GuardError::from)?,
             &label,
         );
-        let is_held = self.record.get().point.is_some_and(|(point, _)| point >= newest);
+        let is_held = self.record.get().backup.is_some_and(|(backup, _)| backup >= newest);
         if is_held && before == PreviousFindings::default() {
             return Ok(true);
         }
@@ -336,14 +336,14 @@ impl ControllerGuard {
         let flag = own.map(|own| own.restore_flag());
         let doubt = match recalled {
             HistoryVerdict::Nothing => None,
-            HistoryVerdict::Wanted(point, objects) => {
-                self.memory.set_restore_point(point, objects);
+            HistoryVerdict::Wanted(backup, objects) => {
+                self.memory.set_restore_backup(backup, objects);
                 // Some objects were restored, and no restore is pending for the rest.
                 let is_left = before.is_unfinished && is_held && self.unfinished.is_none();
                 is_left.then(|| findings::needs_decision(&label, None, flag))
             }
-            HistoryVerdict::InDoubt(point) => {
-                Some(findings::needs_decision(&label, Some(point), flag))
+            HistoryVerdict::InDoubt(backup) => {
+                Some(findings::needs_decision(&label, Some(backup), flag))
             }
         };
         if let Some(finding) = doubt {
@@ -357,7 +357,7 @@ impl ControllerGuard {
     async fn restore_if_due(&mut self, service: &Arc<dyn GuardHost>) -> Result<(), GuardError> {
         let env = self.env.clone();
         let empty = match self.issue {
-            Some(ControllerIssue::Empty(point)) => Some(point),
+            Some(ControllerIssue::Empty(backup)) => Some(backup),
             Some(ControllerIssue::Missing | ControllerIssue::Stopped) | None => None,
         };
         if empty.is_none() && self.unfinished.is_none() {
@@ -382,22 +382,22 @@ impl ControllerGuard {
             return Ok(());
         }
         let before = self.unfinished.clone();
-        let (point, unfinished) = match (empty, self.unfinished.take()) {
-            (Some(point), None) => (point, None),
+        let (backup, unfinished) = match (empty, self.unfinished.take()) {
+            (Some(backup), None) => (backup, None),
             (None, Some(mut unfinished)) => {
                 unfinished.tries += 1;
-                (unfinished.point, Some(unfinished))
+                (unfinished.backup, Some(unfinished))
             }
             // Everything was lost again. Newer backups may contain only the partial result of the
             // unfinished restore.
-            (Some(_), Some(unfinished)) => (unfinished.point, None),
+            (Some(_), Some(unfinished)) => (unfinished.backup, None),
             (None, None) => return Ok(()),
         };
         self.skipped = self.skipped.filter(|_| before.is_some());
-        let skipped = self.skipped_for(point);
+        let skipped = self.skipped_for(backup);
         self.skipped = Some(skipped);
         let label = self.label();
-        tracing::warn!(controller = label, point = point.get(), "controller_restore_begins");
+        tracing::warn!(controller = label, point = backup.get(), "controller_restore_begins");
         let work = run::AutoRestoreJob {
             service: service.clone(),
             env: env.clone(),
@@ -406,17 +406,17 @@ impl ControllerGuard {
             own: self.place.own(),
             controller: self.controller.clone(),
             label: label.clone(),
-            point,
+            backup,
             unfinished,
             state_dir: self.state_dir.clone(),
         };
         let (result, unfinished) = work.restore().await;
         let done = result.as_ref().map(|done| (done.objects, done.mismatches, done.safety));
-        service.record_restore(&label, point, done.map_err(AutoRestoreError::code));
+        service.record_restore(&label, backup, done.map_err(AutoRestoreError::code));
         if let Err(error) = &result {
             let (path, message) =
                 (self.state_dir.join(UNRESTORED_FILE), format!("{label}: {error}\n"));
-            let write = move || point::files::replace(&path, message.as_bytes());
+            let write = move || backup::files::replace(&path, message.as_bytes());
             if !matches!(env.blocking("save restore errors", write).await, Ok(Ok(()))) {
                 tracing::warn!("cannot save the restore errors");
             }
@@ -424,7 +424,7 @@ impl ControllerGuard {
         let pause_millis = (self.failures.pause_millis * 2).clamp(RETRY_MILLIS, RETRY_MAX_MILLIS);
         // Also wait after a successful restore, because watch events arrive with a delay.
         let again = env.clock.elapsed_millis() + pause_millis;
-        let last = result.as_ref().err().map(|error| (point, error.code()));
+        let last = result.as_ref().err().map(|error| (backup, error.code()));
         self.failures = RestoreBackoff { last, pause_millis, again };
         // A conflict means that the controller has state again, which must not be overwritten.
         let is_own = self.place.own().is_some();
@@ -433,8 +433,8 @@ impl ControllerGuard {
         match result {
             Ok(AutoRestoreSummary { objects, mismatches, safety }) => {
                 let finding = match is_own {
-                    true => findings::state_restored(&label, mismatches, point),
-                    false => findings::restored(&label, objects, mismatches, point, safety),
+                    true => findings::state_restored(&label, mismatches, backup),
+                    false => findings::restored(&label, objects, mismatches, backup, safety),
                 };
                 announce(service, skipped.add_to(finding)).await;
                 Ok(())
@@ -445,11 +445,11 @@ impl ControllerGuard {
         }
     }
 
-    /// Returns the backups that a restore from `point` skips.
-    fn skipped_for(&self, point: Sequence) -> SkippedBackups {
-        let known = self.skipped.filter(|skipped| skipped.restored == point);
+    /// Returns the backups that a restore from `backup` skips.
+    fn skipped_for(&self, backup: Sequence) -> SkippedBackups {
+        let known = self.skipped.filter(|skipped| skipped.restored == backup);
         known.unwrap_or_else(|| {
-            SkippedBackups::new(point, self.memory.persisted(), self.record.get())
+            SkippedBackups::new(backup, self.memory.persisted(), self.record.get())
         })
     }
 
@@ -464,17 +464,17 @@ impl ControllerGuard {
             tracing::warn!("cannot record that the restore was abandoned");
         }
         self.failures.last = None;
-        let UnfinishedRestore { point, safety, left, written, .. } = unfinished;
+        let UnfinishedRestore { backup, safety, left, written, .. } = unfinished;
         let finding = match left {
-            Some(left) => findings::restored(&self.label(), written, left.len(), point, safety),
+            Some(left) => findings::restored(&self.label(), written, left.len(), backup, safety),
             None => findings::given_up(
                 &self.label(),
-                point,
+                backup,
                 safety,
                 self.place.own().map(|own| own.restore_flag()),
             ),
         };
-        Some(self.skipped_for(point).add_to(finding))
+        Some(self.skipped_for(backup).add_to(finding))
     }
 }
 

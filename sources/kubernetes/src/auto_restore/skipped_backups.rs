@@ -18,12 +18,12 @@ pub(super) struct SkippedBackups {
 
 impl SkippedBackups {
     pub(super) fn new(restored: Sequence, kept: PersistedHealth, coverage: BackupCoverage) -> Self {
-        let fewer = coverage.point.filter(|(point, objects)| {
-            kept.point == Some(restored) && *point > restored && *objects < kept.objects
+        let fewer = coverage.backup.filter(|(backup, objects)| {
+            kept.backup == Some(restored) && *backup > restored && *objects < kept.objects
         });
         Self {
             restored,
-            fewer: fewer.map(|(point, objects)| (point, kept.objects - objects)),
+            fewer: fewer.map(|(backup, objects)| (backup, kept.objects - objects)),
             newest: coverage.newest.unwrap_or(restored),
         }
     }
@@ -31,14 +31,14 @@ impl SkippedBackups {
     /// Adds the skipped backups and the reasons to the message of a finding.
     pub(super) fn add_to(self, mut finding: v1::Finding) -> v1::Finding {
         let mut after = self.restored;
-        if let Some((point, missing)) = self.fewer {
+        if let Some((backup, missing)) = self.fewer {
             finding.message += &format!(
-                ". Skipped {}: backup {point} lacks {}, possibly lost in the failure; if the \
+                ". Skipped {}: backup {backup} lacks {}, possibly lost in the failure; if the \
                  deletion was intended, repeat it",
-                range(after, point),
+                range(after, backup),
                 count(missing, "object")
             );
-            after = point;
+            after = backup;
         }
         if self.newest > after {
             finding.message += &format!(
@@ -66,9 +66,9 @@ mod tests {
     #[test]
     fn kubernetes_finding_names_every_skipped_backup() {
         let restored = Sequence::new(29);
-        let kept = PersistedHealth { point: Some(restored), objects: 5, ..Default::default() };
+        let kept = PersistedHealth { backup: Some(restored), objects: 5, ..Default::default() };
         let finding = || findings::given_up("nv", restored, restored, None);
-        for (point, objects, newest, expected) in [
+        for (backup, objects, newest, expected) in [
             (29, 5, 29, &[][..]),
             (29, 5, 30, &["backup 30: incomplete"][..]),
             (31, 4, 31, &["backups 30 to 31: backup 31 lacks 1 object,"][..]),
@@ -80,7 +80,7 @@ mod tests {
             ),
         ] {
             let coverage = BackupCoverage {
-                point: Some((Sequence::new(point), objects)),
+                backup: Some((Sequence::new(backup), objects)),
                 newest: Some(Sequence::new(newest)),
                 ..BackupCoverage::default()
             };

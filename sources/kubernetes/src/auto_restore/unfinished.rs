@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use point::files::HomeError;
-use point::restore::RestoreAction;
+use backup::files::HomeError;
+use backup::restore::RestoreAction;
 use proto_types::Sequence;
 use serde::{Deserialize, Serialize};
 
@@ -25,7 +25,8 @@ const AGE_MAX_MILLIS: u64 = 24 * 60 * 60 * 1000;
 #[serde(deny_unknown_fields)]
 pub(crate) struct UnfinishedRestore {
     /// The backup being restored.
-    pub(super) point: Sequence,
+    #[serde(rename = "point")]
+    pub(super) backup: Sequence,
     /// The backup that contains the state before the first attempt.
     pub(super) safety: Sequence,
     /// Paths of the objects that were not restored, or `None` if they are unknown.
@@ -76,7 +77,7 @@ pub(super) struct RestoreJournal(PathBuf);
 
 impl RestoreJournal {
     pub(super) fn at(directory: &Path) -> Self {
-        Self(point::files::state_files::versioned_path(directory, FILE, VERSION))
+        Self(backup::files::state_files::versioned_path(directory, FILE, VERSION))
     }
 
     /// Returns all records. An unreadable file is treated as empty; the backups are unaffected.
@@ -123,7 +124,7 @@ impl RestoreJournal {
             None => restores.remove(label),
         };
         let file = RestoreJournalFile { version: VERSION, restores };
-        point::files::replace(&self.0, &serde_json::to_vec(&file).unwrap_or_default())
+        backup::files::replace(&self.0, &serde_json::to_vec(&file).unwrap_or_default())
     }
 }
 
@@ -134,7 +135,7 @@ mod tests {
 
     fn unfinished(left: Option<&str>) -> UnfinishedRestore {
         UnfinishedRestore {
-            point: Sequence::new(7),
+            backup: Sequence::new(7),
             safety: Sequence::new(9),
             left: left.map(|path| BTreeSet::from([path.to_owned()])),
             written: 0,

@@ -4,7 +4,7 @@
 use std::any::Any;
 use std::sync::Arc;
 
-use point::source::ChangeWatcher;
+use backup::source::ChangeWatcher;
 use proto::env::{BoxFuture, Env};
 use tokio_util::sync::CancellationToken;
 

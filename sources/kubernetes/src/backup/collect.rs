@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use backup::source::{Entry, SourceIssue};
 use futures::{StreamExt, stream};
-use point::source::{Entry, SourceIssue};
 use serde_json::json;
 use tokio_util::task::AbortOnDropHandle;
 

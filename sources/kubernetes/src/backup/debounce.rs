@@ -43,14 +43,14 @@ mod tests {
         assert_eq!(two, DebouncedChanges { first: 1000, last: 1400 });
         assert_eq!(two.wait(1400), 500);
         // A change every 100 ms for 20 s is backed up every 4 s or so.
-        let (mut pending, mut points) = (None, 0);
+        let (mut pending, mut backups) = (None, 0);
         for now in (0..20_000).step_by(100) {
             if pending.is_some_and(|pending: DebouncedChanges| pending.wait(now) == 0) {
                 pending = None;
-                points += 1;
+                backups += 1;
             }
             pending = Some(DebouncedChanges::with_change(pending, now));
         }
-        assert_eq!(points, 4);
+        assert_eq!(backups, 4);
     }
 }

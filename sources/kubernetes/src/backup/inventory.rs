@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use backup::source::{Entry, EntryAttributes, SourceIssue, SourceListing, StorageClass};
 use bundle::{Item, ItemKind};
-use point::source::{Entry, EntryAttributes, SourceIssue, SourceListing, StorageClass};
 
 use super::issues::KIND_VANISHED;
 use super::source::ObjectFingerprint;

@@ -1,7 +1,7 @@
 //! Defines the problems that a Kubernetes backup can record, such as a missing RBAC permission or
 //! an unavailable API, and maps failed list requests to them.
 
-use point::source::{IssueDetails, SourceIssue};
+use backup::source::{IssueDetails, SourceIssue};
 
 use crate::api::ApiFailure;
 use crate::finding_kinds as finding;

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
+use backup::source::loss::{Comparison, Damage, GroupScope, Groups, LossRules, compare};
+use backup::source::loss_scope::ItemPlace;
 use bundle::{Item, ItemKind};
-use point::source::loss::{Comparison, Damage, GroupScope, Groups, LossRules, compare};
-use point::source::loss_scope::ItemPlace;
 use serde::Deserialize;
 
 use crate::config::select::is_omitted_path;

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use point::source::{SourceIssue, StorageClass};
+use backup::source::{SourceIssue, StorageClass};
 use proto_types::env::Clock;
 use tokio::sync::Notify;
 use zeroize::Zeroizing;
@@ -518,7 +518,7 @@ impl MirrorState {
 mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};
 
-    use point::patterns::Patterns;
+    use backup::patterns::Patterns;
     use proto_types::LogTime;
 
     use super::*;

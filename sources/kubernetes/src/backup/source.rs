@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::io::ErrorKind;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
-use point::source::{
+use backup::source::{
     Entry, EntryMetadata, EntryReader, EntryVersion, InMemoryContent as HeldBytes, ReadError,
     Source, SourceError, SourceIssue, SourceIssues, SourceListing, StorageClass, unmatched,
 };

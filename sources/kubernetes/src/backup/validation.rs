@@ -1,9 +1,9 @@
 //! Validates backed-up Kubernetes objects in a drill: each must parse, and be the object that its
 //! path names.
 
+use backup::restore::contents;
+use backup::source::{ValidationError, ValidationInput, ValidationResult};
 use bundle::ItemKind;
-use point::restore::contents;
-use point::source::{ValidationError, ValidationInput, ValidationResult};
 use proto_types::{Code, DrillDepth};
 use serde_json::Value;
 
@@ -27,8 +27,8 @@ pub(crate) async fn validate(input: &ValidationInput<'_>) -> ValidationResult {
     }
     for batch in batches.into_iter().filter(|batch| !batch.is_empty()) {
         let (contents, manifest) =
-            (contents(input.point, &batch).await?, input.point.manifest().clone());
-        let invalid = input.point.env().blocking("parse objects", move || {
+            (contents(input.backup, &batch).await?, input.backup.manifest().clone());
+        let invalid = input.backup.env().blocking("parse objects", move || {
             batch.into_iter().find(|index| {
                 let path = &manifest.items[*index].key.path;
                 !contents.get(index).is_some_and(|content| is_object_at(path, content))

@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use ::kube::api::{ListParams, Request};
-use point::retry_log::{RetryLog, retry_delays};
-use point::source::SourceIssue;
+use backup::retry_log::{RetryLog, retry_delays};
+use backup::source::SourceIssue;
 use proto::env::Env;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;

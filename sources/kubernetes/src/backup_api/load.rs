@@ -3,12 +3,12 @@
 
 use std::collections::BTreeSet;
 
+use backup::diff::field_managers::CreationTime;
+use backup::history::HistoryReader;
+use backup::history::item_comparison::is_key;
+use backup::items::document::SecretDisplay;
+use backup::opened::{BackupReadError, OpenedBackup};
 use bundle::{Item, ItemKey, ItemKind};
-use point::diff::field_managers::CreationTime;
-use point::history::HistoryReader;
-use point::history::item_comparison::is_key;
-use point::items::document::SecretDisplay;
-use point::opened::{OpenedPoint, PointError};
 
 use super::{BackupApi, ObjectEntry};
 use crate::{KindCatalog, ObjectName};
@@ -23,16 +23,16 @@ impl BackupApi {
     /// Indexes the objects of one source. `other_keys` are treated as if they were stored as keys.
     #[proto::boxed]
     pub async fn load(
-        point: &OpenedPoint,
+        opened: &OpenedBackup,
         source: &str,
         other_keys: &BTreeSet<ItemKey>,
         secrets: SecretDisplay,
-    ) -> Result<Self, PointError> {
-        let (info, manifest) = (point.info(), point.manifest());
+    ) -> Result<Self, BackupReadError> {
+        let (info, manifest) = (opened.info(), opened.manifest());
         let metadata = manifest.metadata.get(source).map_or(&[][..], Vec::as_slice);
         let mut catalog = KindCatalog::decode(metadata);
         if catalog.is_empty() {
-            catalog.add_backup(point).await?;
+            catalog.add_backup(opened).await?;
         }
         let (mut entries, time) =
             (Vec::new(), (info.committed_ms.as_millis() / 1000).cast_signed());
@@ -50,7 +50,7 @@ impl BackupApi {
         let mut api = Self::new((backup, time), catalog, entries, secrets);
         let samples = api.version_samples();
         let items: Vec<_> = samples.iter().map(|it| (info, &manifest.items[it.1])).collect();
-        let contents = HistoryReader::of(point).contents(&items).await?;
+        let contents = HistoryReader::of(opened).contents(&items).await?;
         for ((kind, _), content) in samples.iter().zip(contents) {
             // A damaged object is reported when it is requested.
             if let Ok(content) = content {

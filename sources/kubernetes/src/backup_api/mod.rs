@@ -16,9 +16,9 @@ mod tests;
 
 use std::collections::BTreeMap;
 
+use backup::diff::field_managers::CreationTime;
+use backup::items::document::SecretDisplay;
 use percent_encoding::percent_decode_str;
-use point::diff::field_managers::CreationTime;
-use point::items::document::SecretDisplay;
 use proto::serving::loopback::{HttpRequest, HttpResponse};
 use serde_json::Value;
 

@@ -3,10 +3,10 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use backup::diff::field_managers::CreationTime;
+use backup::items::document::SecretDisplay;
+use backup::label_selector::LabelSelector;
 use base64::prelude::{BASE64_STANDARD, Engine};
-use point::diff::field_managers::CreationTime;
-use point::items::document::SecretDisplay;
-use point::label_selector::LabelSelector;
 use proto::serving::loopback::HttpResponse;
 use serde_json::{Value, json};
 

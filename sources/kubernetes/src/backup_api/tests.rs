@@ -1,7 +1,7 @@
 //! Tests of discovery, selectors, tables and hidden values, without a server.
 
-use point::diff::field_managers::CreationTime;
-use point::items::document::SecretDisplay;
+use backup::diff::field_managers::CreationTime;
+use backup::items::document::SecretDisplay;
 use proto::serving::loopback::{HttpRequest, HttpResponse};
 use serde_json::{Value, json};
 

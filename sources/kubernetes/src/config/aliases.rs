@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use point::patterns::Patterns;
+use backup::patterns::Patterns;
 use proto_types::check_cluster_name;
 
 use super::select::KubeSelectionPolicy;

@@ -1,6 +1,6 @@
 //! Parses `[[sources.controllers]]`, the Deployments and StatefulSets to monitor.
 
-use point::patterns::Patterns;
+use backup::patterns::Patterns;
 use proto_types::check_cluster_name;
 use serde::Deserialize;
 

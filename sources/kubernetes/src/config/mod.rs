@@ -8,8 +8,8 @@ pub(crate) mod select;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use point::patterns::Selection;
-use point::source::{SourceConfig, SourceSettings, SourceTable, configs_of};
+use backup::patterns::Selection;
+use backup::source::{SourceConfig, SourceSettings, SourceTable, configs_of};
 use serde::Deserialize;
 use toml::de::Error;
 

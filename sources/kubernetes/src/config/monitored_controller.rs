@@ -1,6 +1,6 @@
 //! Describes a monitored controller: its workload, its objects, and whether they are present.
 
-use point::patterns::Patterns;
+use backup::patterns::Patterns;
 
 use crate::objects::name::ObjectName;
 

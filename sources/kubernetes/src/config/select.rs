@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use point::label_selector::LabelSelector;
-use point::patterns::{Patterns, Selection};
-use point::source::StorageClass;
+use backup::label_selector::LabelSelector;
+use backup::patterns::{Patterns, Selection};
+use backup::source::StorageClass;
 use serde_json::Value;
 
 use crate::api::kinds::ServedKind;

@@ -1,10 +1,10 @@
 //! Prepares Kubernetes objects for display, and hides the values of Secrets and other keys.
 
-use base64::prelude::{BASE64_STANDARD, Engine};
-use bundle::ItemKind;
-use point::items::document::{
+use backup::items::document::{
     DecryptedItem, DocumentBody, DocumentRenderer, ItemDocument, SecretDisplay,
 };
+use base64::prelude::{BASE64_STANDARD, Engine};
+use bundle::ItemKind;
 use serde_json::{Map, Value};
 
 use super::managed_fields;

@@ -1,7 +1,7 @@
 //! Records which field manager owns each field of a backed-up object, so that
-//! [`point::diff::field_managers`] can attribute changes. The record is not part of the content.
+//! [`backup::diff::field_managers`] can attribute changes. The record is not part of the content.
 
-use point::diff::field_managers::{CHILDREN, CreationTime, UNKNOWN};
+use backup::diff::field_managers::{CHILDREN, CreationTime, UNKNOWN};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use zeroize::Zeroizing;

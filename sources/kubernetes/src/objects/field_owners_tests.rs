@@ -1,7 +1,7 @@
 //! Tests that recorded field owners attribute each change to the manager that made it.
 
+use backup::diff::field_managers::ChangeAttribution;
 use fastrand::Rng;
-use point::diff::field_managers::ChangeAttribution;
 use serde_json::{Map, Value, json};
 
 use crate::objects::field_owners::ObjectContent;

@@ -82,7 +82,7 @@ pub struct ObjectName {
 impl ObjectName {
     /// Returns whether the object's values are hidden, and padded when they are stored.
     pub(crate) fn is_secret(&self) -> bool {
-        point::items::secret_objects::is_secret_object(&self.path())
+        backup::items::secret_objects::is_secret_object(&self.path())
     }
 
     /// Parses an item path. Returns `None` if it is not an object path.

@@ -1,13 +1,13 @@
 //! Renders the differences between two versions of a Kubernetes object, and groups changed objects
 //! by application. The values of Secrets and other key material are never shown.
 
-use bundle::{Item, ItemKind};
-use point::diff::field_managers::ChangeAttribution;
-use point::diff::fields::{JsonValuePair, child_path, diff_redacted, diff_values, fields_of};
-use point::diff::{
+use backup::diff::field_managers::ChangeAttribution;
+use backup::diff::fields::{JsonValuePair, child_path, diff_redacted, diff_values, fields_of};
+use backup::diff::{
     ContentComparison, DiffRenderer, DifferingItem, HIDDEN, ItemGrouping, RenderedChange,
 };
-use point::items::secret_objects::helm_revision;
+use backup::items::secret_objects::helm_revision;
+use bundle::{Item, ItemKind};
 use serde_json::Value;
 
 use super::name::ObjectName;
@@ -169,7 +169,7 @@ fn application_of(item: &Item, content: &[u8]) -> ItemGrouping {
 
 #[cfg(test)]
 mod tests {
-    use point::testing::item;
+    use backup::testing::item;
     use serde_json::json;
 
     use super::*;

@@ -1,10 +1,10 @@
 //! Gives a reinstalled agent the keys of a backup and a token, by writing them to its Secrets.
 
 use ::kube::api::{PostParams, Request};
+use backup::opened::OpenedBackup;
+use backup::restore::{AgentRelease, AgentTarget, RestoreError};
 use bundle::Kek;
 use k8s_openapi::ByteString;
-use point::opened::OpenedPoint;
-use point::restore::{AgentRelease, AgentTarget, RestoreError};
 use proto_types::Code;
 use serde_json::{Value, json};
 
@@ -18,8 +18,8 @@ const KEY_SECRET_SUFFIX: &str = "-key";
 
 /// Returns the namespace and the Deployment name of the agent that made a backup, or `None` if it
 /// did not run in a pod of the backed-up cluster.
-pub fn agent_location(point: &OpenedPoint) -> Option<(String, String)> {
-    let secret = key_secret_name(point)?;
+pub fn agent_location(backup: &OpenedBackup) -> Option<(String, String)> {
+    let secret = key_secret_name(backup)?;
     Some((secret.namespace?, secret.name.strip_suffix(KEY_SECRET_SUFFIX)?.to_owned()))
 }
 
@@ -36,16 +36,16 @@ fn error(code: Code, message: String) -> RestoreError {
 #[proto::boxed]
 pub async fn write_agent_keys(
     api: &KubeApi,
-    point: &OpenedPoint,
+    backup: &OpenedBackup,
     release: &AgentRelease,
     target: &AgentTarget,
 ) -> Result<(), RestoreError> {
-    let keyring = point.keyring();
+    let keyring = backup.keyring();
     let kek = keyring.keks().find(|(generation, _)| *generation == keyring.kek_generation());
     let (Some((_, kek)), Ok(signing)) = (kek, keyring.signing_key()) else {
         return Err(error(Code::WrongKey, PERSONAL_KEY.to_owned()));
     };
-    check_cluster(api, point, target).await?;
+    check_cluster(api, backup, target).await?;
     create_namespace(api, &release.namespace).await?;
     let location = secret_location(release, target, KEY_SECRET_SUFFIX);
     let secret = AgentSecret::at(api.clone(), &location).excluded_from_backups();
@@ -100,7 +100,7 @@ fn secret_location(release: &AgentRelease, target: &AgentTarget, suffix: &str) -
 
 async fn check_cluster(
     api: &KubeApi,
-    point: &OpenedPoint,
+    backup: &OpenedBackup,
     target: &AgentTarget,
 ) -> Result<(), RestoreError> {
     let name = api.name();
@@ -110,7 +110,7 @@ async fn check_cluster(
         return if is_named { Ok(()) } else { Err(other.into()) };
     }
     let uid = api.cluster_uid().await?;
-    if KubernetesTarget::sources_in(point, &uid).await.map_err(RestoreError::Point)?.is_empty() {
+    if KubernetesTarget::sources_in(backup, &uid).await.map_err(RestoreError::Backup)?.is_empty() {
         let message = format!(
             "the kubeconfig points to cluster {name:?}, which is not the cluster that was backed \
              up; nothing was changed. Select another --context, or pass --into-cluster {name} if \

@@ -1,9 +1,9 @@
 //! Describes the objects that a restore would change. The values of Secrets, and of
 //! objects stored in the key bundle, are never shown.
 
-use point::diff::{RenderedChange, unified};
-use point::items::document::SecretDisplay::Fingerprinted;
-use point::restore::{ItemDifference, RestoreAction};
+use backup::diff::{RenderedChange, unified};
+use backup::items::document::SecretDisplay::Fingerprinted;
+use backup::restore::{ItemDifference, RestoreAction};
 use serde_json::Value;
 
 use super::plan::{KubePlan, PlannedObject};

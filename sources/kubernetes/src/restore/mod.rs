@@ -22,15 +22,15 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use bundle::{Item, ItemKind, Keyring};
-use point::opened::{OpenedPoint, PointError};
-use point::progress::{Phase, ProgressEvent};
-use point::restore::{
+use backup::opened::{BackupReadError, OpenedBackup};
+use backup::progress::{Phase, ProgressEvent};
+use backup::restore::{
     ConflictPolicy, ExtraItem, ItemDifference, ItemOutcome, JournalRecord, MissingAgent,
     PlannedItemView, RestoreError, RestoreItemSelection, RestoreOptions, RestoreRun, RestoreStep,
     RestoreTarget, ReviewedState, SafetyCopy, TargetFit, TargetReport, TargetRestore,
     TerminatingItem, contents, hold,
 };
+use bundle::{Item, ItemKind, Keyring};
 use proto_types::Code;
 use serde_json::Value;
 
@@ -50,7 +50,7 @@ pub use prune::ExtraObjectPolicy;
 pub use reference::{ObjectReference, default_namespace};
 pub use scratch::ScratchCluster;
 pub use undo::plan_undo;
-pub(crate) use undo::safety::PointObjects;
+pub(crate) use undo::safety::BackupObjects;
 pub use wait::readiness_summary;
 
 /// A Kubernetes cluster to restore into.
@@ -112,21 +112,21 @@ impl RestoreTarget for KubernetesTarget {
 
     fn plan<'a>(
         &'a self,
-        point: &'a OpenedPoint,
+        backup: &'a OpenedBackup,
         request: RestoreOptions,
     ) -> RestoreStep<'a, Box<dyn TargetRestore + 'a>> {
         Box::pin(async move {
-            let objects = self.plan_objects(point, request).await?;
+            let objects = self.plan_objects(backup, request).await?;
             Ok(Box::new(objects) as Box<dyn TargetRestore>)
         })
     }
 
     fn terminating_items<'a>(
         &'a self,
-        point: &'a OpenedPoint,
+        backup: &'a OpenedBackup,
         selected: &'a [usize],
     ) -> RestoreStep<'a, Vec<TerminatingItem>> {
-        Box::pin(terminating_items(point, selected))
+        Box::pin(terminating_items(backup, selected))
     }
 }
 
@@ -134,16 +134,16 @@ impl KubernetesTarget {
     /// Returns the backup's sources that were read from the cluster with this UID.
     #[proto::boxed]
     pub async fn sources_in(
-        point: &OpenedPoint,
+        backup: &OpenedBackup,
         uid: &str,
-    ) -> Result<BTreeSet<String>, PointError> {
-        let items = &point.manifest().items;
+    ) -> Result<BTreeSet<String>, BackupReadError> {
+        let items = &backup.manifest().items;
         let is_about = |place: &usize| items[*place].key.path == CLUSTER_ITEM;
         let places: Vec<usize> = (0..items.len()).filter(is_about).collect();
         let is_it = |bytes: &[u8]| {
             serde_json::from_slice::<Value>(bytes).is_ok_and(|about| about["kubeSystemUid"] == uid)
         };
-        let found = contents(point, &places).await?.into_iter().filter(|(_, bytes)| is_it(bytes));
+        let found = contents(backup, &places).await?.into_iter().filter(|(_, bytes)| is_it(bytes));
         Ok(found.map(|(place, _)| items[place].key.source.clone()).collect())
     }
 
@@ -151,24 +151,24 @@ impl KubernetesTarget {
     #[proto::boxed]
     pub async fn plan_objects<'p>(
         &self,
-        point: &'p OpenedPoint,
+        backup: &'p OpenedBackup,
         request: RestoreOptions,
     ) -> Result<KubernetesRestore<'p>, RestoreError> {
-        self.plan_with(point, self.options(request)).await
+        self.plan_with(backup, self.options(request)).await
     }
 
     async fn plan_with<'p>(
         &self,
-        point: &'p OpenedPoint,
+        backup: &'p OpenedBackup,
         options: KubeOptions,
     ) -> Result<KubernetesRestore<'p>, RestoreError> {
-        let mut plan = planner::plan(point, &options).await?;
+        let mut plan = planner::plan(backup, &options).await?;
         consequences::check_writes(&mut plan, &options, &BTreeSet::new()).await;
         for object in plan.objects.iter().filter(|it| self.is_automatic && it.would_lose_data()) {
             tracing::warn!(object = object.path, reason = object.reason, "not restored");
         }
-        let kept_extras = prune::plan_extras(&mut plan, point, &options, self.extras).await;
-        Ok(KubernetesRestore { point, kept_extras, plan, options, wait: self.wait, applied: None })
+        let kept_extras = prune::plan_extras(&mut plan, backup, &options, self.extras).await;
+        Ok(KubernetesRestore { backup, kept_extras, plan, options, wait: self.wait, applied: None })
     }
 
     fn options(&self, request: RestoreOptions) -> KubeOptions {
@@ -197,7 +197,7 @@ impl KubernetesTarget {
 
 /// A planned restore into a Kubernetes cluster.
 pub struct KubernetesRestore<'p> {
-    point: &'p OpenedPoint,
+    backup: &'p OpenedBackup,
     pub plan: KubePlan,
     /// The objects that are not in the backup and are not deleted.
     kept_extras: Vec<ExtraItem>,
@@ -215,7 +215,7 @@ impl KubernetesRestore<'_> {
              If it is lost too, the agent needs a new token from `strongroom cluster enroll {} \
              --again`.",
             secret.path,
-            point::text::escape::plain(&self.point.info().cluster_name)
+            backup::text::escape::plain(&self.backup.info().cluster_name)
         ))
     }
 }
@@ -290,7 +290,7 @@ impl TargetRestore for KubernetesRestore<'_> {
         true
     }
 
-    fn is_saved_in(&self, newest: &OpenedPoint) -> bool {
+    fn is_saved_in(&self, newest: &OpenedBackup) -> bool {
         undo::safety::contains_overwritten(newest, &self.plan)
     }
 
@@ -338,13 +338,13 @@ impl TargetRestore for KubernetesRestore<'_> {
                 && hold(newest).await
             {
                 let info = newest.info();
-                return Ok(Some(SafetyCopy::Point(format!(
+                return Ok(Some(SafetyCopy::Backup(format!(
                     "{}@{}",
                     info.cluster_name, info.sequence
                 ))));
             }
             let directory = self.options.safety_directory.as_deref().unwrap_or(Path::new("."));
-            let file = undo::safety::create_safety_file(self.point, &self.plan, directory).await?;
+            let file = undo::safety::create_safety_file(self.backup, &self.plan, directory).await?;
             Ok(Some(SafetyCopy::File(file)))
         })
     }
@@ -410,7 +410,7 @@ impl TargetRestore for KubernetesRestore<'_> {
 pub enum KubeRestoreError {
     /// The backup could not be read.
     #[error(transparent)]
-    Point(#[from] PointError),
+    Backup(#[from] BackupReadError),
     /// A Kubernetes API request failed.
     #[error(transparent)]
     Api(#[from] ApiFailure),
@@ -470,7 +470,7 @@ pub enum KubeRestoreError {
 impl KubeRestoreError {
     fn code(&self) -> Code {
         match self {
-            Self::Point(error) => error.code(),
+            Self::Backup(error) => error.code(),
             Self::Api(error) => error.code(),
             Self::NothingMatches => Code::NothingMatches,
             Self::NotAnObject { .. } => Code::Damaged,
@@ -493,7 +493,7 @@ impl From<ApiFailure> for RestoreError {
 impl From<KubeRestoreError> for RestoreError {
     fn from(error: KubeRestoreError) -> Self {
         match error {
-            KubeRestoreError::Point(error) => Self::Point(error),
+            KubeRestoreError::Backup(error) => Self::Backup(error),
             KubeRestoreError::NothingMatches => Self::NothingMatches,
             KubeRestoreError::Transform(_)
             | KubeRestoreError::NothingMoved { .. }

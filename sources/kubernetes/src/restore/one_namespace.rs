@@ -1,24 +1,24 @@
 //! Plans a restore that has the permissions of one namespace's ServiceAccount.
 
-use point::opened::OpenedPoint;
-use point::restore::{RestoreAction, RestoreError, RestoreOptions};
+use backup::opened::OpenedBackup;
+use backup::restore::{RestoreAction, RestoreError, RestoreOptions};
 
 use super::{KubeOptions, KubernetesRestore, KubernetesTarget};
 use crate::{ApiFailure, KindName, KubeApi, KubeConnection};
 
-/// Plans to restore `point`, which has only objects in the account's namespace. `agent` is a client
+/// Plans to restore `backup`, which has only objects in the account's namespace. `agent` is a client
 /// for `connection`, and may impersonate the account.
 pub(crate) async fn plan_in_namespace<'p>(
     agent: &KubeApi,
     connection: &KubeConnection,
     [namespace, account]: [&str; 2],
-    point: &'p OpenedPoint,
+    backup: &'p OpenedBackup,
     request: RestoreOptions,
 ) -> Result<KubernetesRestore<'p>, RestoreError> {
     let target = KubernetesTarget { connection: connection.clone(), ..KubernetesTarget::default() };
     let user = Some(format!("system:serviceaccount:{namespace}:{account}"));
     let mut restore =
-        target.plan_with(point, KubeOptions { user, ..target.options(request) }).await?;
+        target.plan_with(backup, KubeOptions { user, ..target.options(request) }).await?;
     let plan = &mut restore.plan;
     // Operator rules can involve other objects, and the account may have cluster-wide permissions.
     let deleted = plan.deletions.iter().map(|it| &it.name);

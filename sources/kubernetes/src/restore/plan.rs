@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
-use point::restore::{DATA_LOSS, MissingAgent, OmissionReason, PlannedItemView, RestoreAction};
+use backup::restore::{DATA_LOSS, MissingAgent, OmissionReason, PlannedItemView, RestoreAction};
 use serde_json::Value;
 use zeroize::Zeroizing;
 

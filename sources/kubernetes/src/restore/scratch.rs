@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use ::kube::api::{ListParams, Request};
-use bundle::Item;
-use point::opened::OpenedPoint;
-use point::restore::{
+use backup::opened::OpenedBackup;
+use backup::restore::{
     ConflictPolicy, PlannedItemView, RestoreError, RestoreOptions, RestoreStep, RestoreTarget,
     TargetFit, TargetRestore,
 };
+use bundle::Item;
 use proto_types::Code;
 use serde_json::Value;
 
@@ -77,8 +77,8 @@ impl ScratchCluster {
 
     /// Returns whether the backup has a source that was read from this cluster.
     #[proto::boxed]
-    pub async fn is_origin_of(&self, point: &OpenedPoint) -> Result<bool, RestoreError> {
-        Ok(!KubernetesTarget::sources_in(point, &self.uid).await?.is_empty())
+    pub async fn is_origin_of(&self, backup: &OpenedBackup) -> Result<bool, RestoreError> {
+        Ok(!KubernetesTarget::sources_in(backup, &self.uid).await?.is_empty())
     }
 
     /// Returns the kind of a planned object, such as `apps/Deployment`, if it is held back.
@@ -104,11 +104,11 @@ impl RestoreTarget for ScratchCluster {
 
     fn plan<'a>(
         &'a self,
-        point: &'a OpenedPoint,
+        backup: &'a OpenedBackup,
         request: RestoreOptions,
     ) -> RestoreStep<'a, Box<dyn TargetRestore + 'a>> {
         Box::pin(async move {
-            let mut restore = self.target.plan_objects(point, request).await?;
+            let mut restore = self.target.plan_objects(backup, request).await?;
             // The plan has its own connection, for which the kubeconfig was read again.
             if restore.plan.cluster_uid.as_ref() != Some(&self.uid) {
                 let source = "the kubeconfig now points to another cluster; nothing was changed";

@@ -3,14 +3,14 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use bundle::{Item, ItemKey, ItemKind, ProofState};
-use point::history::{
+use backup::history::{
     self, BackupView, HistoryItemFilter, HistoryReader, ItemChangeKind, ItemPair,
 };
-use point::opened::{OpenedPoint, PointError};
-use point::point_store::{PointInfo, PointSelector, StoreError};
-use point::progress::NoProgress;
-use point::source::AgentBackupAccess;
+use backup::opened::{BackupReadError, OpenedBackup};
+use backup::progress::NoProgress;
+use backup::source::AgentBackupAccess;
+use backup::store::{BackupInfo, BackupSelector, StoreError};
+use bundle::{Completeness, Item, ItemKey, ItemKind};
 use proto::env::Env;
 use proto::v1::ListPointsRequest;
 use proto::v1::catalog_client::CatalogClient;
@@ -44,28 +44,28 @@ impl NamespaceBackups<'_> {
     /// is closed.
     pub(super) async fn open(
         &self,
-        selector: PointSelector,
-    ) -> Result<Option<OpenedPoint>, PointError> {
-        let point = match self.access.open(selector, self.env).await {
+        selector: BackupSelector,
+    ) -> Result<Option<OpenedBackup>, BackupReadError> {
+        let backup = match self.access.open(selector, self.env).await {
             Err(error) if matches!(error.code(), Code::PointNotFound | Code::WrongKey) => {
                 return Ok(None);
             }
             opened => opened?,
         };
-        let view = BackupView::of(&point, &self.with_identity(Arc::new(|_| false)));
-        let is_open = !self.open_states(&point, vec![view], None).await?.is_empty();
-        Ok(is_open.then(|| point.with_only(&*self.own_objects())))
+        let view = BackupView::of(&backup, &self.with_identity(Arc::new(|_| false)));
+        let is_open = !self.open_states(&backup, vec![view], None).await?.is_empty();
+        Ok(is_open.then(|| backup.with_only(&*self.own_objects())))
     }
 
     /// Lists the open backups up to `last` in which `selected` objects changed, newest first.
     pub(super) async fn history(
         &self,
-        last: &OpenedPoint,
+        last: &OpenedBackup,
         selected: HistoryItemFilter,
-    ) -> Result<Vec<HistoryEntry>, PointError> {
+    ) -> Result<Vec<HistoryEntry>, BackupReadError> {
         let own = self.own_objects();
         let selected: HistoryItemFilter = Arc::new(move |item| own(item) && selected(item));
-        let points = self.list(last.info()).await?;
+        let backups = self.list(last.info()).await?;
         // The oldest backup of each series that has the same objects, owner and completeness.
         let mut states: Vec<BackupView> = Vec::new();
         let see = |view: BackupView| {
@@ -81,8 +81,8 @@ impl NamespaceBackups<'_> {
             }
         };
         let (reader, wanted) = (HistoryReader::of(last), self.with_identity(selected.clone()));
-        history::walk(&reader, &points, Some(&wanted), &NoProgress, see).await?;
-        let states = self.open_states(last, states, Some(points)).await?;
+        history::walk(&reader, &backups, Some(&wanted), &NoProgress, see).await?;
+        let states = self.open_states(last, states, Some(backups)).await?;
         let entry = |(index, state): (usize, &BackupView)| {
             let changes = match states.get(index + 1) {
                 Some(older) => describe(&changes(older, state, &*selected))?,
@@ -98,28 +98,28 @@ impl NamespaceBackups<'_> {
         Ok(states.iter().enumerate().filter_map(entry).take(ENTRIES_MAX).collect())
     }
 
-    /// Returns the `views` that are open. They are sorted newest first, like the known `points`.
+    /// Returns the `views` that are open. They are sorted newest first, like the known `backups`.
     async fn open_states(
         &self,
-        through: &OpenedPoint,
+        through: &OpenedBackup,
         mut views: Vec<BackupView>,
-        points: Option<Vec<PointInfo>>,
-    ) -> Result<Vec<BackupView>, PointError> {
+        backups: Option<Vec<BackupInfo>>,
+    ) -> Result<Vec<BackupView>, BackupReadError> {
         let (reader, count) = (HistoryReader::of(through), views.len());
         // An incomplete backup may have objects of any backup since the last complete one.
         if let Some(oldest) =
             views.last().filter(|it| !self.is_complete(it)).map(|it| it.info.clone())
         {
-            let points = match points {
-                Some(points) => points,
+            let backups = match backups {
+                Some(backups) => backups,
                 None => self.list(&oldest).await?,
             };
-            let is_complete = |info: &PointInfo| {
-                let mut proofs = info.proofs.iter();
+            let is_complete = |info: &BackupInfo| {
+                let mut source_statuses = info.proofs.iter();
                 info.sequence < oldest.sequence
-                    && proofs.any(|it| it.source == self.source && it.state == "proved")
+                    && source_statuses.any(|it| it.source == self.source && it.state == "proved")
             };
-            let complete = Vec::from_iter(points.into_iter().find(is_complete));
+            let complete = Vec::from_iter(backups.into_iter().find(is_complete));
             let wanted =
                 (&self.with_identity(Arc::new(|_| false)), history::SearchDepth::Beginning);
             views.extend(history::search(&reader, &complete, wanted, &NoProgress).await?.seen);
@@ -139,7 +139,7 @@ impl NamespaceBackups<'_> {
         &self,
         reader: &HistoryReader<'_>,
         view: &BackupView,
-    ) -> Result<bool, PointError> {
+    ) -> Result<bool, BackupReadError> {
         let keys = self.identity_keys();
         let items: Vec<_> =
             keys.iter().filter_map(|key| Some((&view.info, view.items.get(key)?))).collect();
@@ -150,7 +150,9 @@ impl NamespaceBackups<'_> {
     }
 
     fn is_complete(&self, view: &BackupView) -> bool {
-        view.proofs.iter().any(|it| it.source == self.source && it.state == ProofState::Proved)
+        view.source_statuses
+            .iter()
+            .any(|it| it.source == self.source && it.state == Completeness::Complete)
     }
 
     fn identity_keys(&self) -> [ItemKey; 2] {
@@ -174,24 +176,24 @@ impl NamespaceBackups<'_> {
     }
 
     /// Lists the backups up to `last`, newest first.
-    async fn list(&self, last: &PointInfo) -> Result<Vec<PointInfo>, StoreError> {
+    async fn list(&self, last: &BackupInfo) -> Result<Vec<BackupInfo>, StoreError> {
         let (cluster_name, until_ms) = (last.cluster_name.clone(), last.committed_ms.as_millis());
         let mut request = ListPointsRequest { cluster_name, until_ms, ..Default::default() };
-        let mut points = Vec::new();
+        let mut backups = Vec::new();
         loop {
             let page = self.access.client.call("listing backups", |channel| {
                 let request = request.clone();
                 async move { CatalogClient::new(channel).list_points(request).await }
             });
             let page = page.await?;
-            for point in page.points.into_iter().filter(|it| it.sequence <= last.sequence.get()) {
-                points.push(PointInfo {
+            for backup in page.points.into_iter().filter(|it| it.sequence <= last.sequence.get()) {
+                backups.push(BackupInfo {
                     bundles: Vec::new(),
-                    ..PointInfo::from_wire(last.fleet, point)?
+                    ..BackupInfo::from_wire(last.fleet, backup)?
                 });
             }
-            if page.next_page_token.is_empty() || points.len() >= BACKUPS_MAX {
-                return Ok(points);
+            if page.next_page_token.is_empty() || backups.len() >= BACKUPS_MAX {
+                return Ok(backups);
             }
             request.page_token = page.next_page_token;
         }

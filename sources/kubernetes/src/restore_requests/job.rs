@@ -4,24 +4,24 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bundle::Item;
-use point::history::HistoryItemFilter;
-use point::history::items::find;
-use point::opened::OpenedPoint;
-use point::patterns::Patterns;
-use point::point_store::PointSelector;
-use point::progress::NoProgress;
-use point::restore::{
+use backup::history::HistoryItemFilter;
+use backup::history::items::find;
+use backup::opened::OpenedBackup;
+use backup::patterns::Patterns;
+use backup::progress::NoProgress;
+use backup::restore::{
     Fence, PlannedItemView, RestoreAction, RestoreError, RestoreItemSelection, RestoreOptions,
     RestorePlan, RestoreRun, RestoreVerdict, TargetRestore, hold, incomplete_sources,
 };
-use point::source::{AgentBackupAccess, GuardHost};
+use backup::source::{AgentBackupAccess, GuardHost};
+use backup::store::BackupSelector;
+use bundle::Item;
 use proto::ApiError;
 use proto::env::{BoxFuture, Env};
 use proto::v1::audit_client::AuditClient;
 use proto::v1::record_backup_use_request::Usage;
 use proto::v1::{RecordBackupUseRequest, RestoreResult, RestoreTargetKind, RestoreUse};
-use proto_types::{Code, PointName, count};
+use proto_types::{BackupId, Code, count};
 use serde::Deserialize;
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
@@ -102,7 +102,7 @@ macro_rules! internal_errors {
         }
     )*};
 }
-internal_errors!(ApiFailure, ApiError, point::opened::PointError, point::files::HomeError);
+internal_errors!(ApiFailure, ApiError, backup::opened::BackupReadError, backup::files::HomeError);
 
 impl From<RestoreError> for Refusal {
     fn from(error: RestoreError) -> Self {
@@ -127,43 +127,43 @@ impl RequestJob<'_> {
         let RequestContext { env, ledger, .. } = self.context;
         let backups = self.backups().await?;
         let spec = RestoreSpec::parse(self.spec, &self.access.cluster_name, env.clock.now())?;
-        let point = backups.open(spec.backup).await?.ok_or_else(|| {
+        let backup = backups.open(spec.backup).await?.ok_or_else(|| {
             let message = "No such backup is available to this namespace. A backup must be of this \
                 cluster, and have the Namespace with its present owner annotation. A dry run without \
                 spec.backup and spec.at lists the recent ones. After the opt-in, wait for the next backup.";
             Refusal::new("BackupUnavailable", Code::PointNotFound, message)
         })?;
-        status.set_backup(point.info());
+        status.set_backup(backup.info());
         let mut catalog = ServedKinds::discover(&self.api).await?.catalog().clone();
-        catalog.add_backup(&point).await?;
+        catalog.add_backup(&backup).await?;
         let catalog = Arc::new(catalog);
         let filters: Vec<_> = spec.include.iter().map(|it| include_filter(it, &catalog)).collect();
         let entry = LedgerEntry::new(&self.key.namespace, self.spec, env.clock.now());
         match spec.expires {
             Some(expires) => {
-                let committed = point.info().committed_ms;
+                let committed = backup.info().committed_ms;
                 ledger.update(env.clock.now(), |it| it.admit(&entry, committed, expires))??;
             }
             None => {
                 let all = filters.clone();
                 let selected = move |item: &Item| all.is_empty() || all.iter().any(|it| it(item));
-                status.history = backups.history(&point, Arc::new(selected)).await?;
+                status.history = backups.history(&backup, Arc::new(selected)).await?;
             }
         }
         let options = RestoreOptions {
-            choice: selection(&point, spec.include.iter().zip(&filters))?,
+            choice: selection(&backup, spec.include.iter().zip(&filters))?,
             on_conflict: spec.on_conflict,
             safety_directory: Some(self.context.state_dir.clone()),
         };
         for _ in 0..SAVE_CHECKS_MAX {
-            let latest = backups.open(PointSelector::Newest).await?;
-            let plan = self.plan(&point, latest.as_ref(), options.clone(), status).await?;
+            let latest = backups.open(BackupSelector::Newest).await?;
+            let plan = self.plan(&backup, latest.as_ref(), options.clone(), status).await?;
             if spec.expires.is_none() {
                 return Ok(());
             }
             refuse_conflicts(&plan, status)?;
             if let Some(latest) = latest.filter(|latest| plan.is_kept_in(latest)) {
-                return self.write(plan, (&point, &latest), entry, status).await;
+                return self.write(plan, (&backup, &latest), entry, status).await;
             }
             tokio::time::sleep(SAVE_INTERVAL).await;
         }
@@ -196,19 +196,20 @@ impl RequestJob<'_> {
     /// Plans and validates the restore, and describes it in the status.
     async fn plan<'p>(
         &self,
-        point: &'p OpenedPoint,
-        latest: Option<&OpenedPoint>,
+        backup: &'p OpenedBackup,
+        latest: Option<&OpenedBackup>,
         options: RestoreOptions,
         status: &mut RestoreStatus,
     ) -> Result<RestorePlan<'p>, Refusal> {
         let (connection, account) =
             (&self.context.connection, [self.key.namespace.as_str(), ACCOUNT]);
-        let mut objects = plan_in_namespace(&self.api, connection, account, point, options).await?;
+        let mut objects =
+            plan_in_namespace(&self.api, connection, account, backup, options).await?;
         // Nearly every namespace has objects that the account may not read, such as its RoleBindings.
         // They are a problem only if they have changed.
         let is_unchanged = |path: &[u8]| {
             let key = bundle::ItemKey { source: self.context.source.clone(), path: path.to_vec() };
-            let [then, now] = [Some(point), latest].map(|it| find(&it?.manifest().items, &key));
+            let [then, now] = [Some(backup), latest].map(|it| find(&it?.manifest().items, &key));
             then.zip(now).is_some_and(|(then, now)| then.same_content(now))
         };
         let is_forbidden = |it: &PlannedItemView<'_>| {
@@ -230,7 +231,7 @@ impl RequestJob<'_> {
                 "the restore may not read it, and it is unchanged in the latest backup",
             ));
         }
-        if incomplete_sources(point).iter().any(|it| it.source == self.context.source) {
+        if incomplete_sources(backup).iter().any(|it| it.source == self.context.source) {
             objects
                 .warn("the backup is incomplete, so objects may be missing or older than its time");
         }
@@ -244,12 +245,12 @@ impl RequestJob<'_> {
     async fn write(
         &self,
         plan: RestorePlan<'_>,
-        (point, latest): (&OpenedPoint, &OpenedPoint),
+        (backup, latest): (&OpenedBackup, &OpenedBackup),
         entry: LedgerEntry,
         status: &mut RestoreStatus,
     ) -> Result<(), Refusal> {
         let RequestContext { env, ledger, host, .. } = self.context;
-        if plan.needs_point() && !hold(latest).await {
+        if plan.needs_backup() && !hold(latest).await {
             return Err(Refusal::internal(Code::Unavailable, &"cannot hold the latest backup"));
         }
         self.audit(status, RestoreResult::Started, None).await?;
@@ -263,7 +264,7 @@ impl RequestJob<'_> {
             fence: Some(self),
             ..RestoreRun::with_progress(Arc::new(NoProgress))
         };
-        let outcome = plan.apply(point, None, &run, None).await?;
+        let outcome = plan.apply(backup, None, &run, None).await?;
         let mut terminating = 0;
         for (part, output) in outcome.plan.parts().zip(&outcome.outputs) {
             status.set_plan(part, output.report.as_ref());
@@ -322,7 +323,7 @@ impl RequestJob<'_> {
         code: Option<Code>,
     ) -> Result<(), ApiError> {
         let client = &self.access.client;
-        let backup = status.backup.as_ref().and_then(|id| id.parse::<PointName>().ok());
+        let backup = status.backup.as_ref().and_then(|id| id.parse::<BackupId>().ok());
         let request = RecordBackupUseRequest {
             write_id: Some(client.next_write_id()),
             cluster_id: self.access.cluster.as_bytes().to_vec().into(),
@@ -388,19 +389,19 @@ fn include_filter(entry: &str, catalog: &Arc<KindCatalog>) -> HistoryItemFilter 
 
 /// Selects the included objects by name, as the CLI does. Each entry must match one.
 fn selection<'a>(
-    point: &OpenedPoint,
+    backup: &OpenedBackup,
     include: impl Iterator<Item = (&'a String, &'a HistoryItemFilter)>,
 ) -> Result<RestoreItemSelection, Refusal> {
     let mut globs = Vec::new();
     for (entry, filter) in include {
         let known = globs.len();
-        let items = point.manifest().items.iter().filter(|item| filter(item));
-        globs.extend(items.map(|item| point::patterns::escaped(&item.key.path)));
+        let items = backup.manifest().items.iter().filter(|item| filter(item));
+        globs.extend(items.map(|item| backup::patterns::escaped(&item.key.path)));
         if globs.len() == known {
             let message = format!(
                 "{} has no {entry:?} in this namespace. An entry is KIND or KIND/NAME, without wildcards. \
                  If it was deleted, select an earlier backup from the status.history of a dry run.",
-                backup_id(point.info())
+                backup_id(backup.info())
             );
             return Err(Refusal::new("NotInBackup", Code::NothingMatches, message));
         }

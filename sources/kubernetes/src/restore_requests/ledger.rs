@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use point::files::{HomeError, io, replace};
+use backup::files::{HomeError, io, replace};
 use proto_types::{Code, LogTime, Sha256};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -91,7 +91,7 @@ pub(super) struct LedgerFile(PathBuf);
 
 impl LedgerFile {
     pub(super) fn at(state_dir: &Path) -> Self {
-        Self(state_dir.join(point::source::REQUEST_LEDGER_FILE))
+        Self(state_dir.join(backup::source::REQUEST_LEDGER_FILE))
     }
 
     /// Changes the ledger durably. A missing or damaged one begins again at `now`. Blocking.

@@ -13,9 +13,9 @@ use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use backup::retry_log::{RetryLog, retry_delays};
+use backup::source::{GuardContext, configs_of};
 use futures::future::join_all;
-use point::retry_log::{RetryLog, retry_delays};
-use point::source::{GuardContext, configs_of};
 use proto_types::lock;
 use serde_json::{Value, json};
 use tokio::runtime::Handle;

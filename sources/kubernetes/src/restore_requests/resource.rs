@@ -2,8 +2,8 @@
 //! in `deploy/kubernetes/restore-crd.yaml`.
 
 use ::kube::api::{PostParams, Request};
-use point::restore::ConflictPolicy;
-use proto_types::{Code, LogTime, PointName};
+use backup::restore::ConflictPolicy;
+use proto_types::{BackupId, Code, LogTime};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -119,7 +119,7 @@ struct RawSpec {
 
 /// A validated spec.
 pub(super) struct RestoreSpec {
-    pub(super) backup: point::point_store::PointSelector,
+    pub(super) backup: backup::store::BackupSelector,
     pub(super) include: Vec<String>,
     pub(super) on_conflict: ConflictPolicy,
     /// `None` for a dry run.
@@ -129,7 +129,7 @@ pub(super) struct RestoreSpec {
 impl RestoreSpec {
     /// Validates a spec. The CRD checks most of this too, but it may have been edited.
     pub(super) fn parse(spec: &Value, cluster: &str, now: LogTime) -> Result<Self, Refusal> {
-        use point::point_store::PointSelector::{At, Newest, Sequence};
+        use backup::store::BackupSelector::{At, Newest, Sequence};
         let invalid = |message| Refusal::new("InvalidSpec", Code::InvalidArgument, message);
         let raw = RawSpec::deserialize(spec).map_err(|error| invalid(format!("spec: {error}.")))?;
         let time = |field: &str, text: &str| {
@@ -160,7 +160,7 @@ impl RestoreSpec {
         }
         let backup = match (raw.backup, raw.at) {
             (None, None) if raw.dry_run => Newest,
-            (Some(id), None) => match id.parse::<PointName>() {
+            (Some(id), None) => match id.parse::<BackupId>() {
                 Ok(name) if name.cluster == cluster => Sequence(name.sequence),
                 _ => {
                     return Err(invalid(format!(

@@ -3,9 +3,9 @@
 use std::collections::HashMap;
 use std::fmt::Display;
 
-use point::items::secret_objects::HELM_RECORD_PREFIX;
-use point::point_store::PointInfo;
-use point::restore::{RestoreAction, TargetReport, TargetRestore, count_outcomes};
+use backup::items::secret_objects::HELM_RECORD_PREFIX;
+use backup::restore::{RestoreAction, TargetReport, TargetRestore, count_outcomes};
+use backup::store::BackupInfo;
 use proto::v1::RestoreCounts;
 use proto_types::{Code, LogTime};
 use serde::{Deserialize, Serialize};
@@ -114,7 +114,7 @@ pub(super) fn timestamp(time: LogTime) -> String {
     time.unwrap_or(jiff::Timestamp::MAX).strftime("%FT%TZ").to_string()
 }
 
-pub(super) fn backup_id(info: &PointInfo) -> String {
+pub(super) fn backup_id(info: &BackupInfo) -> String {
     format!("{}@{}", info.cluster_name, info.sequence)
 }
 
@@ -142,7 +142,7 @@ impl RestoreStatus {
         status
     }
 
-    pub(super) fn set_backup(&mut self, info: &PointInfo) {
+    pub(super) fn set_backup(&mut self, info: &BackupInfo) {
         (self.backup, self.backup_time) =
             (Some(backup_id(info)), Some(timestamp(info.committed_ms)));
     }

@@ -3,10 +3,10 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
+use backup::opened::OpenedBackup;
+use backup::patterns::Patterns;
+use backup::restore::{RestoreError, RestoreOptions, RestoreRun, SafetyCopy, SafetyFile, contents};
 use neuvector_format::{Export, ExportValidation, FieldDecryptor, StoreSecret, endpoint};
-use point::opened::OpenedPoint;
-use point::patterns::Patterns;
-use point::restore::{RestoreError, RestoreOptions, RestoreRun, SafetyCopy, SafetyFile, contents};
 use proto_types::Code;
 use source_http::{blocking, refusal};
 
@@ -15,7 +15,7 @@ use super::TARGET_NAME;
 use super::connection::NeuVectorConnection;
 
 pub(super) struct NeuVectorRestoreInput<'p> {
-    pub(super) point: &'p OpenedPoint,
+    pub(super) opened: &'p OpenedBackup,
     pub(super) request: RestoreOptions,
     pub(super) installation: NeuVectorInstallation,
     pub(super) backup: NeuVectorBackup,
@@ -27,11 +27,11 @@ pub(super) struct NeuVectorRestoreInput<'p> {
 impl<'p> NeuVectorRestoreInput<'p> {
     /// Loads the NeuVector source that the request selects.
     pub(super) async fn read(
-        point: &'p OpenedPoint,
+        opened: &'p OpenedBackup,
         request: RestoreOptions,
         store_secret: Option<&StoreSecret>,
     ) -> Result<Self, RestoreError> {
-        let items = &point.manifest().items;
+        let items = &opened.manifest().items;
         let named = items.iter().filter(|item| request.choice.matches_name(item));
         let mut roots: Vec<_> = named
             .filter_map(|item| Some((&*item.key.source, NeuVectorInstallation::of(item)?)))
@@ -45,7 +45,7 @@ impl<'p> NeuVectorRestoreInput<'p> {
         let places: Vec<usize> =
             (0..items.len()).filter(|at| items[*at].key.source == source).collect();
         let path = |place: usize| String::from_utf8_lossy(&items[place].key.path).into_owned();
-        let files = contents(point, &places).await?.into_iter();
+        let files = contents(opened, &places).await?.into_iter();
         let files: BTreeMap<_, _> = files.map(|(place, bytes)| (path(place), bytes)).collect();
         let other = || {
             refusal(
@@ -56,12 +56,12 @@ impl<'p> NeuVectorRestoreInput<'p> {
         };
         let mut backup = NeuVectorBackup::of_files(&files).ok_or_else(other)?;
         backup.secret = store_secret.cloned().or(backup.secret);
-        let taken = i64::try_from(point.info().taken_ms.as_millis() / 1000).ok();
+        let taken = i64::try_from(opened.info().taken_ms.as_millis() / 1000).ok();
         let taken = taken.and_then(|seconds| jiff::Timestamp::from_second(seconds).ok());
         backup.export.header.created_at = taken.unwrap_or_default().to_string();
         let opener = RefCell::new(FieldDecryptor::of(&backup.secret));
-        let input = Self { point, request, installation, backup, opener, source };
-        if point.info().is_server_file() || store_secret.is_some() {
+        let input = Self { opened, request, installation, backup, opener, source };
+        if opened.info().is_server_file() || store_secret.is_some() {
             input.require_store_secret().await?;
         }
         Ok(input)
@@ -74,7 +74,7 @@ impl<'p> NeuVectorRestoreInput<'p> {
             return Ok(());
         };
         let (code, problem) = match &self.backup.secret {
-            _ if self.point.is_safety_file() => return Ok(()),
+            _ if self.opened.is_safety_file() => return Ok(()),
             None => (Code::KeyMissing, "which an export does not contain"),
             Some(_) => (Code::WrongKey, "and the given Secret does not have that key"),
         };
@@ -89,7 +89,7 @@ impl<'p> NeuVectorRestoreInput<'p> {
     fn matches(&self, patterns: &Patterns, key: &str) -> bool {
         let path = endpoint::path_of(key);
         patterns.matches(path.as_bytes())
-            || self.point.manifest().proofs.len() > 1
+            || self.opened.manifest().source_statuses.len() > 1
                 && patterns.matches(format!("{}/{path}", self.source).as_bytes())
     }
 
@@ -135,7 +135,7 @@ impl<'p> NeuVectorRestoreInput<'p> {
         let secret = connection.secret().await?.map(|live| live.secret);
         let taken = self.safety_source(export, secret, connection);
         let directory = self.request.safety_directory.clone().unwrap_or_else(|| ".".into());
-        source_http::write_safety_file(self.point, &directory, TARGET_NAME, taken, &run.progress)
+        source_http::write_safety_file(self.opened, &directory, TARGET_NAME, taken, &run.progress)
             .await
     }
 
@@ -150,7 +150,7 @@ impl<'p> NeuVectorRestoreInput<'p> {
             route: connection.cluster.route.clone(),
             cluster: connection.uid.clone(),
             marks: secret.as_ref().map(NeuVectorInstallation::marks_of).unwrap_or_default(),
-            is_proved: false,
+            is_complete: false,
         };
         // Restoring the safety file needs credentials that work both after this restore and after
         // its own.

@@ -3,8 +3,8 @@
 
 use std::cell::Cell;
 
+use backup::restore::RestoreError;
 use neuvector_format::{ADVISORY, ApiKey, NeuVectorVersion, StoreSecret};
-use point::restore::RestoreError;
 use proto_types::Code;
 use source_http::{ServerEndpoint, SnapshotAttemptError, refusal};
 use source_kubernetes::auto_restore::internal_state::RestoreAttempt;

@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use backup::restore::RestoreError;
 use jiff::Timestamp;
 use neuvector_format::Export;
-use point::restore::RestoreError;
 use proto_types::Code;
 use source_http::{ServerError, SnapshotAttemptError, refusal};
 use zeroize::Zeroizing;

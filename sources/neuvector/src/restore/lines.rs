@@ -1,9 +1,9 @@
 //! Converts NeuVector keys to lines of a restore plan and report. Performs no I/O.
 
+use backup::restore::{ItemDifference, ItemOutcome, ItemReport, RestoreAction, ReviewedState};
 use neuvector_format::{
     Export, FieldDecryptor, KeyComparison, changes, configured_value, endpoint, is_public_field,
 };
-use point::restore::{ItemDifference, ItemOutcome, ItemReport, RestoreAction, ReviewedState};
 use source_http::ServerPlanEntry;
 use zeroize::Zeroizing;
 

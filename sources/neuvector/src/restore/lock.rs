@@ -4,9 +4,9 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use point::history::HistoryItemFilter;
-use point::opened::OpenedPoint;
-use point::restore::{
+use backup::history::HistoryItemFilter;
+use backup::opened::OpenedBackup;
+use backup::restore::{
     Fence, ItemDifference, JournalRecord, PlannedItemView, RestoreError, RestoreRun, RestoreStep,
     ReviewedState, SafetyCopy, TargetReport, TargetRestore,
 };
@@ -160,12 +160,12 @@ impl TargetRestore for ExclusiveRestore<'_> {
         self.inner.history_request()
     }
 
-    fn chosen_later_point(&self) -> Option<proto_types::Sequence> {
-        self.inner.chosen_later_point()
+    fn chosen_later_backup(&self) -> Option<proto_types::Sequence> {
+        self.inner.chosen_later_backup()
     }
 
-    fn add_from_later_point(&mut self, later: Arc<OpenedPoint>) -> RestoreStep<'_, ()> {
-        self.inner.add_from_later_point(later)
+    fn add_from_later_backup(&mut self, later: Arc<OpenedBackup>) -> RestoreStep<'_, ()> {
+        self.inner.add_from_later_backup(later)
     }
 
     fn logs_writes(&self) -> bool {

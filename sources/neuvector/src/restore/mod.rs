@@ -14,12 +14,12 @@ mod startup;
 
 use std::time::Duration;
 
-use bundle::Item;
-use neuvector_format::{ApiKey, StoreSecret};
-use point::opened::OpenedPoint;
-use point::restore::{
+use backup::opened::OpenedBackup;
+use backup::restore::{
     ConflictPolicy, RestoreOptions, RestoreStep, RestoreTarget, TargetFit, TargetRestore,
 };
+use bundle::Item;
+use neuvector_format::{ApiKey, StoreSecret};
 use proto_types::Code;
 use source_http::{TlsFiles, refusal};
 use source_kubernetes::KubeConnection;
@@ -113,7 +113,7 @@ impl RestoreTarget for NeuVectorTarget {
 
     fn plan<'a>(
         &'a self,
-        point: &'a OpenedPoint,
+        opened: &'a OpenedBackup,
         request: RestoreOptions,
     ) -> RestoreStep<'a, Box<dyn TargetRestore + 'a>> {
         Box::pin(async move {
@@ -139,12 +139,12 @@ impl RestoreTarget for NeuVectorTarget {
                 .with_flags());
             }
             let input =
-                NeuVectorRestoreInput::read(point, request, self.store_secret.as_ref()).await?;
+                NeuVectorRestoreInput::read(opened, request, self.store_secret.as_ref()).await?;
             if !is_whole {
                 input.require_a_key()?;
             }
             let connection = NeuVectorConnection::new(self, &input).await?;
-            let lock = RestoreLock::observe(&connection, point.env()).await?;
+            let lock = RestoreLock::observe(&connection, opened.env()).await?;
             let inner = match is_whole {
                 true => Box::new(full::plan(input, connection).await?) as Box<dyn TargetRestore>,
                 false => Box::new(partial::plan(input, connection).await?),

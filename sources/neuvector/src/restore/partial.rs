@@ -3,13 +3,13 @@
 
 use std::collections::BTreeMap;
 
+use backup::restore::{
+    ItemDifference, ItemOutcome, ItemReport, JournalRecord, PlannedItemView, RestoreAction,
+    RestoreError, RestoreRun, RestoreStep, ReviewedState, SafetyCopy, TargetReport, TargetRestore,
+};
 use neuvector_format::{
     EncryptedField, Export, FieldDecryptError, FieldEncryption, InclusionReason, KeyComparison,
     PartialRestoreEntry, endpoint,
-};
-use point::restore::{
-    ItemDifference, ItemOutcome, ItemReport, JournalRecord, PlannedItemView, RestoreAction,
-    RestoreError, RestoreRun, RestoreStep, ReviewedState, SafetyCopy, TargetReport, TargetRestore,
 };
 use proto_types::Code;
 use source_http::{ServerPlanEntry, refusal};

@@ -7,14 +7,14 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use bundle::{Item, ItemKind};
-use point::history::HistoryItemFilter;
-use point::opened::OpenedPoint;
-use point::patterns::Patterns;
-use point::restore::{
+use backup::history::HistoryItemFilter;
+use backup::opened::OpenedBackup;
+use backup::patterns::Patterns;
+use backup::restore::{
     ConflictPolicy, ItemOutcome, RestoreAction, RestoreError, RestoreItemSelection, RestoreOptions,
     RestoreRun, ReviewedState, SafetyCopy, TargetReport, TargetRestore,
 };
+use bundle::{Item, ItemKind};
 use source_http::ServerPlanEntry;
 use source_kubernetes::restore::{KubernetesRestore, KubernetesTarget};
 
@@ -49,12 +49,12 @@ pub(super) fn first_names(names: &[impl AsRef<str>]) -> String {
     const NAMES_MAX: usize = 10;
     let shown: Vec<&str> = names.iter().take(NAMES_MAX).map(AsRef::as_ref).collect();
     let more = if names.len() > NAMES_MAX { ", ..." } else { "" };
-    point::text::escape::plain(&(shown.join(", ") + more))
+    backup::text::escape::plain(&(shown.join(", ") + more))
 }
 
 /// The Kubernetes objects to restore from one backup.
 pub(super) struct NeuVectorResources<'a> {
-    pub(super) point: &'a OpenedPoint,
+    pub(super) opened: &'a OpenedBackup,
     pub(super) connection: &'a NeuVectorConnection<'a>,
     /// The installation that was backed up.
     pub(super) installation: &'a NeuVectorInstallation,
@@ -86,7 +86,7 @@ impl NeuVectorResources<'_> {
             }
         };
         let include = Patterns::new(&globs).unwrap_or_default();
-        let items = self.point.manifest().items.iter();
+        let items = self.opened.manifest().items.iter();
         let chosen: Vec<&Item> = items
             .filter(|item| item.kind == ItemKind::Object && include.matches(&item.key.path))
             .collect();
@@ -105,7 +105,7 @@ impl NeuVectorResources<'_> {
             ..KubernetesTarget::default()
         };
         let sources =
-            Some(KubernetesTarget::sources_in(self.point, &self.installation.cluster).await?);
+            Some(KubernetesTarget::sources_in(self.opened, &self.installation.cluster).await?);
         let on_conflict = match self.turn {
             ResourcePhase::Before if !self.is_resumed => self.on_conflict,
             ResourcePhase::Later => ConflictPolicy::Overwrite,
@@ -116,7 +116,7 @@ impl NeuVectorResources<'_> {
             on_conflict,
             safety_directory: self.safety_directory.clone(),
         };
-        let mut objects = match cluster.plan_objects(self.point, request).await {
+        let mut objects = match cluster.plan_objects(self.opened, request).await {
             Err(RestoreError::NothingMatches) => return Ok(None),
             objects => objects?,
         };
@@ -140,7 +140,7 @@ impl NeuVectorResources<'_> {
             ResourcePhase::Namespace | ResourcePhase::Before => "before the import".to_owned(),
             ResourcePhase::After => "after the import".to_owned(),
             ResourcePhase::Later => {
-                format!("after the import, from backup {}", self.point.info().sequence)
+                format!("after the import, from backup {}", self.opened.info().sequence)
             }
         };
         let is_compared = self.turn == ResourcePhase::Before && !self.is_resumed;
@@ -149,7 +149,7 @@ impl NeuVectorResources<'_> {
             RestoreAction::Skip => is_compared && of.path.starts_with(GROUP.as_bytes()),
             _ => true,
         });
-        let line = |planned: point::restore::PlannedItemView<'_>| {
+        let line = |planned: backup::restore::PlannedItemView<'_>| {
             let (action, reason) = match planned.action {
                 RestoreAction::Overwrite if is_compared => (planned.action, planned.reason),
                 RestoreAction::Overwrite if self.is_resumed => (planned.action, &*when),
@@ -189,8 +189,8 @@ impl NeuVectorResources<'_> {
         // Otherwise, a later backup overwrites only objects that this restore has just created.
         if self.turn != ResourcePhase::Later || self.is_resumed {
             let place = objects.save_existing(run).await?.map(|copy| match copy {
-                SafetyCopy::File(file) => point::text::escape::path(&file),
-                SafetyCopy::Point(id) => format!("backup {}", point::text::escape::plain(&id)),
+                SafetyCopy::File(file) => backup::text::escape::path(&file),
+                SafetyCopy::Backup(id) => format!("backup {}", backup::text::escape::plain(&id)),
             });
             let note = |place| format!("the overwritten custom resources are saved in {place}");
             report.notes.extend(place.map(note));

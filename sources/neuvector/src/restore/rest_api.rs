@@ -4,10 +4,10 @@
 use std::collections::{BTreeSet, HashMap};
 use std::time::{Duration, Instant};
 
+use backup::restore::{ItemOutcome, RestoreAction, RestoreError, TargetReport};
 use http::Method;
 use neuvector_format::rest::{self, RestCallPlan, RestObject};
 use neuvector_format::{Export, KeyComparison, PartialRestore, PartialRestoreEntry};
-use point::restore::{ItemOutcome, RestoreAction, RestoreError, TargetReport};
 use serde_json::Value;
 use source_http::{ServerPlanEntry, ServerResponse};
 

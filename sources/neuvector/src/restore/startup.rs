@@ -6,8 +6,8 @@
 
 use std::time::{Duration, Instant};
 
+use backup::restore::{RestoreError, RestoreRun};
 use neuvector_format::StoreSecret;
-use point::restore::{RestoreError, RestoreRun};
 use proto_types::Code;
 use source_http::{ServerError, SnapshotAttemptError, refusal};
 

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use point::source::{SettingsFingerprint, SourceIssue, SourceTable};
+use backup::source::{SettingsFingerprint, SourceIssue, SourceTable};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use source_http::{ServerClient, SnapshotAttemptError, Token, read_token};

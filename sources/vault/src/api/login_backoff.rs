@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use point::source::SettingsFingerprint;
+use backup::source::SettingsFingerprint;
 use serde::{Deserialize, Serialize};
 
 /// By default, Vault locks a role at the fifth consecutive failure.
@@ -77,7 +77,7 @@ impl LoginBackoff {
                  (see `vault read sys/locked-users`). To retry now, delete {}",
                 failures.last_error,
                 seconds.div_ceil(60),
-                point::text::escape::path(&self.file)
+                backup::text::escape::path(&self.file)
             )
         })
     }

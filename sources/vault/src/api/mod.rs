@@ -237,7 +237,7 @@ impl VaultEndpoints {
                 }
             }
             let (standby, leader) =
-                (&endpoint.address, point::text::escape::plain(&leader_status.leader_address));
+                (&endpoint.address, backup::text::escape::plain(&leader_status.leader_address));
             Err(SnapshotAttemptError::NotReady(format!(
                 "{standby} is a standby node, and the active node is unreachable at {leader}"
             )))
@@ -251,7 +251,7 @@ impl VaultEndpoints {
     ) -> Result<ActiveVaultNode, SnapshotAttemptError> {
         let VaultNode { server, seal_status } = self.connect(endpoint).await?.require_unsealed()?;
         if !["raft", ""].contains(&&*seal_status.storage_type) {
-            let storage = point::text::escape::plain(&seal_status.storage_type);
+            let storage = backup::text::escape::plain(&seal_status.storage_type);
             let message =
                 format!("Vault's storage backend is {storage}, but only Raft supports snapshots");
             return Err(SnapshotAttemptError::Never(super::issues::BACKEND, message));

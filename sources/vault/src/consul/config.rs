@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use futures::TryFutureExt;
-use point::source::{
+use backup::source::{
     SettingsFingerprint, Source, SourceError, SourceKind, SourceOpenContext, SourceSettings,
     SourceTable,
 };
+use futures::TryFutureExt;
 use serde::Deserialize;
 use source_http::{Addresses, ITEMS, SnapshotRetryPolicy, TlsFiles};
 use toml::de::Error;

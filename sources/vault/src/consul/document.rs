@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use point::diff::DiffContext;
-use point::items::document::{DecryptedItem, DocumentRenderer, ItemDocument, SecretDisplay};
+use backup::diff::DiffContext;
+use backup::items::document::{DecryptedItem, DocumentRenderer, ItemDocument, SecretDisplay};
 use source_http::{file_of, is_record_of};
 use vault_format::{Product, Snapshot};
 

@@ -1,8 +1,8 @@
 //! Backup records for Consul KV entries, and the `keys.json` file with the secrets that Consul
 //! servers need in addition to a snapshot.
 
-use point::source::loss::{Comparison, FILE_RULES, GroupScope, LossRules, top_folder};
-use point::source::loss_scope::ItemPlace;
+use backup::source::loss::{Comparison, FILE_RULES, GroupScope, LossRules, top_folder};
+use backup::source::loss_scope::ItemPlace;
 use proto_types::count;
 use serde::{Deserialize, Serialize};
 use source_http::{SnapshotEntryRecord, is_record_of};

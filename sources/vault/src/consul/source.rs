@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use point::source::{IssueDetails, SourceIssue, SourceOpenContext};
+use backup::source::{IssueDetails, SourceIssue, SourceOpenContext};
 use serde::Deserialize;
 use source_http::{
     KEYS, ServerClient, ServerEndpoint, ServerError, SnapshotAttemptError, SnapshotOrigin,

@@ -1,6 +1,6 @@
 //! Validates a backed-up Consul in a drill: the snapshot's checksums and records must be intact.
 
-use point::source::{ValidationInput, ValidationResult};
+use backup::source::{ValidationInput, ValidationResult};
 use proto_types::DrillDepth;
 use source_http::{BackedUpSource, SnapshotOrigin};
 

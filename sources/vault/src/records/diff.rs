@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use point::diff::fields::child_path;
-use point::diff::{
+use backup::diff::fields::child_path;
+use backup::diff::{
     ContentComparison, DiffContext, DiffRenderer, DifferingItem, RenderedChange, in_folder,
 };
 use serde_json::value::RawValue;

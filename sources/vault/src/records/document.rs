@@ -1,7 +1,7 @@
 //! Prepares the secrets and configuration items of a Vault snapshot for display.
 
-use point::diff::DiffContext;
-use point::items::document::{
+use backup::diff::DiffContext;
+use backup::items::document::{
     DecryptedItem, DocumentBody, DocumentRenderer, ItemDocument, SecretDisplay,
 };
 use serde_json::{Value, json};

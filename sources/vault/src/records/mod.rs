@@ -4,8 +4,8 @@
 pub(crate) mod diff;
 pub(crate) mod document;
 
+use backup::source::loss::{Comparison, FILE_RULES, GroupScope, LossRules, top_folder};
 use bundle::Item;
-use point::source::loss::{Comparison, FILE_RULES, GroupScope, LossRules, top_folder};
 use proto_types::count;
 use source_http::SnapshotEntryRecord;
 use vault_format::Product;
@@ -52,7 +52,7 @@ pub(super) fn secret_record(secret: &KvSecret) -> SnapshotEntryRecord {
 /// Returns whether an item is the record of a secret.
 pub(super) fn is_secret(item: &Item) -> bool {
     source_http::is_record_of(item, Product::Vault)
-        && point::items::records::record_summary(item)
+        && backup::items::records::record_summary(item)
             .is_some_and(|about| about.starts_with(SECRET))
 }
 
@@ -60,7 +60,7 @@ pub(super) fn is_secret(item: &Item) -> bool {
 pub(super) fn is_other_engine(item: &Item) -> bool {
     source_http::is_record_of(item, Product::Vault)
         && item.key.path.ends_with(b"/")
-        && point::items::records::record_summary(item)
+        && backup::items::records::record_summary(item)
             .is_some_and(|about| !about.starts_with(KV_MOUNT))
 }
 
@@ -89,8 +89,9 @@ pub enum RestorableVersion {
 /// Returns the version that a restore must request. This is [`RestorableVersion::Whole`] except for
 /// secrets whose newest version is deleted or destroyed.
 pub fn version_to_restore(item: &Item) -> RestorableVersion {
-    let about =
-        point::items::records::record_summary(item).filter(|_| is_secret(item)).unwrap_or_default();
+    let about = backup::items::records::record_summary(item)
+        .filter(|_| is_secret(item))
+        .unwrap_or_default();
     about.strip_prefix(VERSIONS).map_or(RestorableVersion::Whole, restorable)
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use point::restore::ReviewedState;
+use backup::restore::ReviewedState;
 use vault_format::vault::{InventoryChange, RestoreEffect};
 
 use super::super::records;

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use point::restore::{
+use backup::restore::{
     ConflictPolicy, ItemOutcome, ItemReport, RestoreAction, WriteLog, WriteResult,
 };
 use serde_json::{Value, json};

@@ -1,8 +1,8 @@
 //! Resolves the addresses, tokens and unseal keys for a Vault restore from the user's options, the
 //! Kubernetes cluster and the backup.
 
-use point::restore::RestoreError;
-use point::text::escape::plain;
+use backup::restore::RestoreError;
+use backup::text::escape::plain;
 use proto_types::Code;
 use source_http::{
     BackedUpSource, KEYS, ServerClient, ServerEndpoint, SnapshotOrigin, Token, refusal,
@@ -24,7 +24,7 @@ pub(super) struct VaultConnection {
     pub(super) of_unsealer: Option<UnsealKeySet>,
     /// Keys from the backup, the user and the unsealer.
     pub(super) keys: UnsealKeySet,
-    pub(super) of_point: KeyFile,
+    pub(super) backup_keys: KeyFile,
     /// The cluster ID that the agent recorded. Older backups have none.
     pub(super) cluster_id: Option<String>,
     /// Tokens that may be valid for the target's current state.
@@ -72,14 +72,14 @@ impl VaultConnection {
         }
         let nodes = nodes(vault, &source.origin, cluster.as_ref(), needs_cluster).await?;
         let file = source.file(KEYS).await?;
-        let of_point: KeyFile =
+        let backup_keys: KeyFile =
             file.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
         let (mut of_unsealer, mut of_binding) = (None, None);
         if let Some(cluster) = &cluster {
             of_unsealer = cluster.keys_now().await.map_err(|failure| cluster_error(&failure))?;
             of_binding = cluster.token().await.ok();
         }
-        let mut keys = of_point.keys("the backup");
+        let mut keys = backup_keys.keys("the backup");
         let backup_tokens =
             [keys.root_token.clone(), source.token().await?].into_iter().flatten().collect();
         let root_of = |keys: Option<&UnsealKeySet>| keys?.root_token.clone();
@@ -90,11 +90,11 @@ impl VaultConnection {
             of_binding,
         ];
         // The session's seal key is for all backups, including those that have unseal keys.
-        let seal = source.point.external_keys().get::<std::sync::Arc<dyn SealKey>>();
+        let seal = source.backup.external_keys().get::<std::sync::Arc<dyn SealKey>>();
         keys.seal = seal.filter(|_| keys.shares.is_empty()).cloned();
         keys.extend(vault.keys.clone());
         keys.extend(of_unsealer.clone().unwrap_or_default());
-        let is_undo = source.point.is_safety_file()
+        let is_undo = source.backup.is_safety_file()
             && vault.may_be_another
             && vault.addresses.is_empty()
             && name.is_none();
@@ -104,7 +104,7 @@ impl VaultConnection {
             cluster,
             of_unsealer,
             keys,
-            of_point,
+            backup_keys,
             cluster_id: source.origin.cluster_id.clone(),
             live: live.into_iter().flatten().collect(),
             backup_tokens,

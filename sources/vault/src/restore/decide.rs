@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use point::restore::{ConflictPolicy, OmissionReason, RestoreAction};
+use backup::restore::{ConflictPolicy, OmissionReason, RestoreAction};
 use serde_json::Value;
 use serde_json::value::RawValue;
 use source_http::ServerPlanEntry;

@@ -17,11 +17,11 @@ mod unsupported;
 
 use std::path::PathBuf;
 
-use bundle::Item;
-use point::opened::OpenedPoint;
-use point::restore::{
+use backup::opened::OpenedBackup;
+use backup::restore::{
     ConflictPolicy, RestoreOptions, RestoreStep, RestoreTarget, TargetFit, TargetRestore,
 };
+use bundle::Item;
 use proto_types::Code;
 use source_http::{BackedUpSource, SnapshotOrigin, TlsFiles, refusal};
 use source_kubernetes::KubeConnection;
@@ -78,11 +78,11 @@ impl RestoreTarget for VaultTarget {
 
     fn plan<'a>(
         &'a self,
-        point: &'a OpenedPoint,
+        backup: &'a OpenedBackup,
         request: RestoreOptions,
     ) -> RestoreStep<'a, Box<dyn TargetRestore + 'a>> {
         Box::pin(async move {
-            let source = BackedUpSource::of(point, request, is_vault_origin)?;
+            let source = BackedUpSource::of(backup, request, is_vault_origin)?;
             let kept = source.file(secrets::FILE).await?;
             let is_whole = source.is_whole() && kept.is_none();
             let unfit = match is_whole {

@@ -3,8 +3,8 @@
 
 use std::time::{Duration, Instant};
 
-use point::progress::Progress;
-use point::restore::RestoreError;
+use backup::progress::Progress;
+use backup::restore::RestoreError;
 use proto_types::Code;
 use serde::Deserialize;
 use serde_json::{Value, json};

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use point::restore::RestoreError;
+use backup::restore::RestoreError;
 use proto_types::{ByteCount, Code};
 use serde_json::Value;
 use source_http::{
@@ -58,7 +58,7 @@ impl InspectedSnapshot {
     /// Returns the log files of the file audit devices for display, if any are known.
     pub(super) fn audit_files(&self) -> Option<String> {
         let files = &self.opened.as_ref()?.catalog.audit_files;
-        (!files.is_empty()).then(|| point::text::escape::plain(&files.join(", ")).to_string())
+        (!files.is_empty()).then(|| backup::text::escape::plain(&files.join(", ")).to_string())
     }
 }
 

@@ -4,9 +4,9 @@
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use point::files::durable;
-use point::restore::RestoreError;
-use point::text::escape;
+use backup::files::durable;
+use backup::restore::RestoreError;
+use backup::text::escape;
 use proto_types::Code;
 use source_http::refusal;
 use tempfile::NamedTempFile;
@@ -36,7 +36,7 @@ impl PendingKeyFile {
     }
 
     pub(super) fn ignored_by_git(self) -> Result<Self, RestoreError> {
-        let ignored = point::files::git_ignore::ignore(&self.path).map_err(io::Error::other);
+        let ignored = backup::files::git_ignore::ignore(&self.path).map_err(io::Error::other);
         ignored.map_err(write_error(&self.path))?;
         Ok(self)
     }

@@ -4,8 +4,8 @@
 //! Vault decrypts only the checksums of an uploaded snapshot. They use the seal key version that
 //! was current during the backup, but the root key keeps its version until Vault restarts.
 
-use point::restore::RestoreError;
-use point::text::escape::plain;
+use backup::restore::RestoreError;
+use backup::text::escape::plain;
 use proto_types::Code;
 use source_http::refusal;
 use vault_format::vault::VaultOutline;

@@ -4,14 +4,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures::future::LocalBoxFuture;
-use futures::stream::{self, StreamExt, TryStreamExt};
-use point::restore::{
+use backup::restore::{
     ItemDifference, ItemOutcome, ItemReport, JournalRecord, OmissionReason, PlannedItemView,
     RestoreAction, RestoreError, RestoreRun, RestoreStep, ReviewedState, SafetyCopy, SafetyFile,
     TargetReport, TargetRestore, WriteLog, WriteResult,
 };
-use point::text::escape::plain;
+use backup::text::escape::plain;
+use futures::future::LocalBoxFuture;
+use futures::stream::{self, StreamExt, TryStreamExt};
 use proto_types::Code;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -365,7 +365,7 @@ impl VaultSecretsRestore<'_> {
             SelectedSecrets { cluster_id, mounts, secrets, config_items, ..Default::default() };
         taken.add_key(FILE, serde_json::to_vec(&kept).unwrap_or_default().into());
         if self.is_own {
-            taken.add_key(KEYS, self.connection.of_point.bytes());
+            taken.add_key(KEYS, self.connection.backup_keys.bytes());
         }
         taken
     }

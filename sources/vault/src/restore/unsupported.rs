@@ -1,8 +1,8 @@
 //! Recognizes selections of data that only a full restore can write, such as transit keys. Backups
 //! have no records of such data, so the mount decides.
 
-use point::restore::{OmissionReason, RestoreAction, RestoreError};
-use point::text::escape::plain;
+use backup::restore::{OmissionReason, RestoreAction, RestoreError};
+use backup::text::escape::plain;
 use proto_types::Code;
 use source_http::{BackedUpSource, ServerPlanEntry, refusal};
 use vault_format::vault::VaultMount;
@@ -11,13 +11,13 @@ use crate::records;
 
 /// Returns each `--include` pattern with its remainder below the mount at `mount`.
 fn patterns_below<'s>(source: &'s BackedUpSource<'_>, mount: &str) -> Vec<(&'s str, &'s str)> {
-    let sources = &source.point.manifest().proofs;
+    let sources = &source.backup.manifest().source_statuses;
     let mut found = Vec::new();
     for glob in source.request.choice.include.globs() {
         let path = glob.trim_start_matches("./").trim_start_matches('/');
         // With several sources, a pattern may start with the name of one.
         let in_source = path.split_once('/').filter(|(first, _)| {
-            sources.len() > 1 && sources.iter().any(|proof| proof.source == *first)
+            sources.len() > 1 && sources.iter().any(|status| status.source == *first)
         });
         let name = path.strip_prefix(mount).or_else(|| in_source?.1.strip_prefix(mount));
         found.extend(name.filter(|name| !name.is_empty()).map(|name| (path, name)));
@@ -27,7 +27,8 @@ fn patterns_below<'s>(source: &'s BackedUpSource<'_>, mount: &str) -> Vec<(&'s s
 
 /// Returns whether a pattern points into a mount of the backup that is not a KV engine.
 pub(super) fn is_in_other_engine(source: &BackedUpSource<'_>) -> bool {
-    let mut mounts = source.point.manifest().items.iter().filter(|it| records::is_other_engine(it));
+    let mut mounts =
+        source.backup.manifest().items.iter().filter(|it| records::is_other_engine(it));
     mounts
         .any(|mount| !patterns_below(source, &String::from_utf8_lossy(&mount.key.path)).is_empty())
 }

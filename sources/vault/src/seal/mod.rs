@@ -9,10 +9,10 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
+use backup::source::{SettingsFingerprint, SourceTable};
+use backup::text::escape;
 use base64::Engine;
 use base64::prelude::{BASE64_STANDARD, BASE64_STANDARD_NO_PAD, BASE64_URL_SAFE_NO_PAD};
-use point::source::{SettingsFingerprint, SourceTable};
-use point::text::escape;
 use proto::input_file::{self, InputLimit};
 use proto_types::Code;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -2,10 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
+use backup::text::escape;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use http::Method;
-use point::text::escape;
 use proto::input_file::{self, InputLimit};
 use proto_types::Code;
 use serde::Deserialize;

@@ -7,7 +7,7 @@ use tests::wait::until_true;
 use tests::{Agent, SharedFleet, until};
 
 /// Lists the backups of the agent's cluster, newest first.
-async fn points(agent: &Agent) -> Vec<Value> {
+async fn backups(agent: &Agent) -> Vec<Value> {
     let listed = agent.cli.json(&["backup", "list", "--cluster", &agent.cluster]).await;
     listed.as_array().expect("a list").clone()
 }
@@ -25,7 +25,7 @@ async fn agent_without_schedule_backs_up_once_and_warns() {
     let without_schedule = "[backups]\nstale_after_hours = 30\n";
     let tables = without_schedule.to_owned() + &source("first", &first, "");
     let mut agent = Agent::enroll_with(&fleet, fleet.cluster(), &first, &tables).await;
-    until_true("a point that nobody asked for", async || points(&agent).await.len() == 1).await;
+    until_true("a point that nobody asked for", async || backups(&agent).await.len() == 1).await;
     until_true("a finding says so", async || agent.has_finding(KIND).await).await;
     assert!(agent.log().tail().contains("no backups"), "{}", agent.log().tail());
 
@@ -37,9 +37,9 @@ async fn agent_without_schedule_backs_up_once_and_warns() {
     std::fs::write(agent.config(), both).expect("written");
     agent.start().await;
     until("a point with the new source", async || {
-        let newest = points(&agent).await.swap_remove(0);
-        let proofs = newest["proofs"].as_array().expect("proofs").len();
-        (proofs == 2).then_some(())
+        let newest = backups(&agent).await.swap_remove(0);
+        let source_statuses = newest["proofs"].as_array().expect("proofs").len();
+        (source_statuses == 2).then_some(())
     })
     .await;
     until_true("the finding is over", async || !agent.has_finding(KIND).await).await;

@@ -44,14 +44,14 @@ async fn last(
     mut stream: tonic::Streaming<v1::BackupProgress>,
 ) -> Result<(Vec<String>, v1::Point), tonic::Status> {
     let mut phases: Vec<String> = Vec::new();
-    let mut point = None;
+    let mut backup = None;
     while let Some(message) = stream.message().await? {
         if phases.last() != Some(&message.phase) {
             phases.push(message.phase);
         }
-        point = message.point.or(point);
+        backup = message.point.or(backup);
     }
-    Ok((phases, point.expect("the last message has the point")))
+    Ok((phases, backup.expect("the last message has the point")))
 }
 
 #[tests::second_tier(flavor = "multi_thread")]
@@ -66,8 +66,8 @@ async fn local_backup_now_streams_progress_then_the_backup() {
     assert_eq!(mode & 0o777, 0o600);
     let request = v1::BackupNowRequest { limit_bytes_per_second: 0, full: false };
     let stream = client.backup_now(request).await.unwrap().into_inner();
-    let (phases, point) = last(stream).await.unwrap();
-    assert_eq!(point.sequence, 1);
+    let (phases, backup) = last(stream).await.unwrap();
+    assert_eq!(backup.sequence, 1);
     assert_eq!(phases.first().map(String::as_str), Some("scanning"));
     assert_eq!(phases.last().map(String::as_str), Some("done"));
     let status = client.get_agent_status(v1::GetAgentStatusRequest {}).await.unwrap().into_inner();
@@ -155,8 +155,8 @@ async fn local_backup_now_queues_behind_an_automatic_backup() {
     // Only one request can be queued.
     let again = client.backup_now(request).await.unwrap_err();
     assert_eq!(code(again), Code::Busy);
-    let (phases, point) = last(asked).await.unwrap();
-    assert_eq!((phases[0].as_str(), point.sequence), ("waiting", 3));
+    let (phases, backup) = last(asked).await.unwrap();
+    assert_eq!((phases[0].as_str(), backup.sequence), ("waiting", 3));
     let items = story.open(3).await.manifest().items.clone();
     assert!(items.iter().any(|item| item.key.path == b"late"));
     stop.cancel();
@@ -178,8 +178,8 @@ async fn local_errors_reach_caller_and_stale_epoch_stops_agent() {
     let out_of_reach = ("source-out-of-reach".to_owned(), "directory".to_owned());
     assert!(story.findings().await.contains_key(&out_of_reach));
     std::fs::rename(story.path("gone"), story.source()).unwrap();
-    let (_, point) = last(client.backup_now(request).await.unwrap().into_inner()).await.unwrap();
-    assert_eq!(point.sequence, 2);
+    let (_, backup) = last(client.backup_now(request).await.unwrap().into_inner()).await.unwrap();
+    assert_eq!(backup.sequence, 2);
     assert!(story.findings().await.is_empty());
 
     story.activate_other_agent().await;
@@ -234,16 +234,16 @@ async fn local_backup_now_reports_why_it_waits() {
     let request = v1::BackupNowRequest::default();
     let mut stream = client.backup_now(request).await.unwrap().into_inner();
     let mut reasons = Vec::new();
-    let mut point = None;
+    let mut backup = None;
     while let Some(message) = stream.message().await.unwrap() {
         if message.waits_for.contains("injected by the test") {
             story.reset_proxy();
         }
         reasons.push(message.waits_for);
-        point = message.point;
+        backup = message.point;
     }
     reasons.dedup();
-    assert_eq!(point.unwrap().sequence, 1);
+    assert_eq!(backup.unwrap().sequence, 1);
     assert_eq!(
         reasons.iter().map(|reason| reason.contains("injected by the test")).max(),
         Some(true),

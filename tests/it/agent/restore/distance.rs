@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
+use backup::inspect::decrypt_all;
+use backup::progress::NoProgress;
 use bytes::Bytes;
-use point::inspect::decrypt_all;
-use point::progress::NoProgress;
 use proto::v1;
 use proto_types::Code;
 use tests::faults::malicious_coordinator::CallFault;
@@ -24,8 +24,8 @@ async fn blobs_of_many_backups_are_downloaded_together() {
         fixture.backup().await;
     }
     fixture.proxy.enable_bulk_reads();
-    let point = fixture.open(BACKUPS).await;
-    let reading = decrypt_all(&point, Arc::new(NoProgress));
+    let backup = fixture.open(BACKUPS).await;
+    let reading = decrypt_all(&backup, Arc::new(NoProgress));
     let (blobs, trips) = round_trips("blobs of 70 backups", reading).await;
     assert!(blobs.unwrap() >= BACKUPS);
     assert!(trips < 1.9, "{trips}");

@@ -4,18 +4,18 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use point::OpenedPoint;
-use point::export::{ExportError, ExportPointStore, write_export};
-use point::keys::pin_store::KnownHeads;
-use point::point_store::PointSelector;
-use point::progress::NoProgress;
+use backup::OpenedBackup;
+use backup::export::{ExportBackupStore, ExportError, write_export};
+use backup::keys::pin_store::KnownHeads;
+use backup::progress::NoProgress;
+use backup::store::BackupSelector;
 use proto_types::Code;
 
 use crate::agent::fixture::{AgentFixture, options, restore};
 use crate::agent::tree;
 
 async fn exported(story: &AgentFixture, out: &Path) {
-    let store = story.store(PointSelector::Newest).await;
+    let store = story.store(BackupSelector::Newest).await;
     let report = write_export(&store, out, &story.env, Arc::new(NoProgress)).await.unwrap();
     assert_eq!(report.bytes, std::fs::metadata(out).unwrap().len());
 }
@@ -43,11 +43,12 @@ async fn invariant_a1_an_export_restores_with_no_coordinator() {
     exported(&story, &file).await;
     story.fleet.node_mut(1).kill();
 
-    let store = Arc::new(ExportPointStore::open(&file, &story.env).await.unwrap());
+    let store = Arc::new(ExportBackupStore::open(&file, &story.env).await.unwrap());
     let mut heads = KnownHeads::in_memory();
-    let point = OpenedPoint::open(store, &story.recovery(), &mut heads, &story.env).await.unwrap();
+    let backup =
+        OpenedBackup::open(store, &story.recovery(), &mut heads, &story.env).await.unwrap();
     let to = story.path("to");
-    restore(&point, &options(&to)).await.unwrap();
+    restore(&backup, &options(&to)).await.unwrap();
     tree::assert_equal(&story.source(), &to);
 }
 
@@ -74,7 +75,7 @@ async fn export_is_a_checksummed_tar_and_never_overwrites() {
     assert_eq!(names.len(), 6);
     assert_eq!((names[0].as_str(), names[5].as_str()), ("point.json", "SHA256SUMS"));
 
-    let store = story.store(PointSelector::Newest).await;
+    let store = story.store(BackupSelector::Newest).await;
     let again = write_export(&store, &file, &story.env, Arc::new(NoProgress)).await;
     assert!(matches!(again, Err(ExportError::Exists { .. })));
     // A damaged bundle on the coordinators fails the export and leaves no file.
@@ -100,7 +101,7 @@ async fn export_cut_short_at_any_block_is_refused() {
     for blocks in 0..whole.len() / 512 {
         for extra in [0, 100] {
             std::fs::write(&cut, &whole[..blocks * 512 + extra]).unwrap();
-            let error = ExportPointStore::open(&cut, &story.env).await.err().unwrap();
+            let error = ExportBackupStore::open(&cut, &story.env).await.err().unwrap();
             assert_eq!(error.code(), Code::Damaged, "{blocks} blocks and {extra}: {error}");
             if blocks >= 1 {
                 let short = matches!(error, ExportError::CutShort { .. });
@@ -115,16 +116,16 @@ async fn export_cut_short_at_any_block_is_refused() {
         (b"srshare1", "point.json"),
     ] {
         std::fs::write(&cut, begin).unwrap();
-        let foreign = ExportPointStore::open(&cut, &story.env).await.err().unwrap();
+        let foreign = ExportBackupStore::open(&cut, &story.env).await.err().unwrap();
         assert!(
             matches!(&foreign, ExportError::NotAnExport { what, .. } if what.contains(expected)),
             "{foreign}"
         );
-        let partial = ExportPointStore::open_partial(&cut, &story.env).await.err().unwrap();
+        let partial = ExportBackupStore::open_partial(&cut, &story.env).await.err().unwrap();
         assert_eq!(partial.to_string(), foreign.to_string());
     }
     std::fs::write(&cut, [&whole[..], &[0; 512]].concat()).unwrap();
-    let longer = ExportPointStore::open(&cut, &story.env).await.err().unwrap();
+    let longer = ExportBackupStore::open(&cut, &story.env).await.err().unwrap();
     assert_eq!(longer.code(), Code::Damaged);
 }
 
@@ -134,15 +135,15 @@ async fn export_with_flipped_bit_is_rejected_or_unaffected() {
     let file = story.path("point.strongroom");
     exported(&story, &file).await;
     let whole = std::fs::read(&file).unwrap();
-    let point = ExportPointStore::open(&file, &story.env).await.unwrap();
-    let original = point::point_store::PointStore::point(&point).clone();
+    let backup = ExportBackupStore::open(&file, &story.env).await.unwrap();
+    let original = backup::store::BackupStore::backup(&backup).clone();
     let bad = story.path("bad");
     // Every seventh byte covers all fields and keeps the test fast.
     for at in (0..whole.len()).step_by(7) {
         let mut bytes = whole.clone();
         bytes[at] ^= 1;
         std::fs::write(&bad, &bytes).unwrap();
-        match ExportPointStore::open(&bad, &story.env).await {
+        match ExportBackupStore::open(&bad, &story.env).await {
             Err(error) => {
                 let code = error.code();
                 let expected =
@@ -151,7 +152,7 @@ async fn export_with_flipped_bit_is_rejected_or_unaffected() {
             }
             // Tar padding and file modes are ignored.
             Ok(store) => {
-                assert_eq!(*point::point_store::PointStore::point(&store), original, "byte {at}");
+                assert_eq!(*backup::store::BackupStore::backup(&store), original, "byte {at}");
             }
         }
     }
@@ -180,19 +181,19 @@ async fn export_damage_loses_only_the_reported_items() {
     let mut try_it = async |bytes: &[u8], lost_max: usize| {
         std::fs::write(&bad, bytes).unwrap();
         // Tar padding and file modes are ignored.
-        if ExportPointStore::open(&bad, &story.env).await.is_ok() {
+        if ExportBackupStore::open(&bad, &story.env).await.is_ok() {
             return 0;
         }
-        let store = Arc::new(ExportPointStore::open_partial(&bad, &story.env).await.unwrap());
+        let store = Arc::new(ExportBackupStore::open_partial(&bad, &story.env).await.unwrap());
         let mut heads = KnownHeads::in_memory();
-        let point =
-            OpenedPoint::open(store, &story.recovery(), &mut heads, &story.env).await.unwrap();
-        assert!(point.lost().len() <= lost_max, "{:?}", point.lost());
+        let backup =
+            OpenedBackup::open(store, &story.recovery(), &mut heads, &story.env).await.unwrap();
+        assert!(backup.lost().len() <= lost_max, "{:?}", backup.lost());
         round += 1;
         let to = story.path(&format!("to-{round}"));
-        restore(&point, &options(&to)).await.unwrap();
+        restore(&backup, &options(&to)).await.unwrap();
         for name in ["a", "b", "c", "d", "secrets/key"] {
-            let is_lost = point.lost().iter().any(|lost| lost == name);
+            let is_lost = backup.lost().iter().any(|lost| lost == name);
             assert_eq!(to.join(name).exists(), !is_lost, "{name}");
             if !is_lost {
                 assert!(
@@ -201,7 +202,7 @@ async fn export_damage_loses_only_the_reported_items() {
                 );
             }
         }
-        point.lost().len()
+        backup.lost().len()
     };
     // The data needed to open the backup is in the first kilobytes, where a single wrong byte is
     // corrected.
@@ -222,11 +223,12 @@ async fn export_that_is_some_other_file_is_refused() {
     let file = directory.path().join("some");
     for bytes in [vec![], b"text".to_vec(), vec![7; 4096], vec![0; 4096]] {
         std::fs::write(&file, &bytes).unwrap();
-        let error = ExportPointStore::open(&file, &env).await.err().unwrap();
+        let error = ExportBackupStore::open(&file, &env).await.err().unwrap();
         assert_eq!(error.code(), Code::Damaged, "{error}");
         assert!(error.to_string().contains("some"), "{error}");
     }
-    let missing = ExportPointStore::open(&directory.path().join("none"), &env).await.err().unwrap();
+    let missing =
+        ExportBackupStore::open(&directory.path().join("none"), &env).await.err().unwrap();
     assert_eq!(missing.code(), Code::LocalIo);
 }
 
@@ -237,16 +239,16 @@ async fn export_of_version_1_stays_readable() {
     proto::tls::install_crypto_provider();
     let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/export");
     let env = proto::env::Env::system();
-    let opener = point::DecryptionKey::from_recovery_file(&fixtures.join("recovery.key")).unwrap();
-    let store = ExportPointStore::open(&fixtures.join("export-v1.tar"), &env).await.unwrap();
+    let opener = backup::DecryptionKey::from_recovery_file(&fixtures.join("recovery.key")).unwrap();
+    let store = ExportBackupStore::open(&fixtures.join("export-v1.tar"), &env).await.unwrap();
     let mut heads = KnownHeads::in_memory();
-    let point = OpenedPoint::open(Arc::new(store), &opener, &mut heads, &env).await.unwrap();
-    assert_eq!(point.info().sequence.get(), 3);
-    assert_eq!(point.manifest_sequence().get(), 2);
-    assert!(point.info().is_unchanged() && point.info().base.is_some());
+    let backup = OpenedBackup::open(Arc::new(store), &opener, &mut heads, &env).await.unwrap();
+    assert_eq!(backup.info().sequence.get(), 3);
+    assert_eq!(backup.manifest_sequence().get(), 2);
+    assert!(backup.info().is_unchanged() && backup.info().base.is_some());
     let out = tempfile::tempdir().unwrap();
     let to = out.path().join("to");
-    restore(&point, &options(&to)).await.unwrap();
+    restore(&backup, &options(&to)).await.unwrap();
     let read = |name: &str| std::fs::read_to_string(to.join(name)).unwrap();
     assert_eq!(read("a.yaml"), "kind: ConfigMap\n");
     assert_eq!(read("b.yaml"), "changed\n");

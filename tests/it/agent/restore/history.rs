@@ -1,9 +1,9 @@
 //! Tests that reading a cluster's change history skips backups that are pruned during the read.
 
-use point::history::{self, HistoryReader};
-use point::keys::pin_store::KnownHeads;
-use point::point_store::PointInfo;
-use point::progress::NoProgress;
+use backup::history::{self, HistoryReader};
+use backup::keys::pin_store::KnownHeads;
+use backup::progress::NoProgress;
+use backup::store::BackupInfo;
 use proto::{ApiError, v1};
 use proto_types::Code;
 use sources::history::{BackupComparison, ComparedBackup, DiffDetail};
@@ -19,12 +19,12 @@ async fn history_skips_backups_pruned_while_it_reads() {
         wires.insert(0, story.try_backup(true).await.unwrap());
     }
     let (newest, kek, heads) = (story.open(5).await, story.kek(), KnownHeads::in_memory());
-    let info = |wire| PointInfo::from_wire(newest.info().fleet, wire).unwrap();
-    let mut points: Vec<PointInfo> = wires.into_iter().map(info).collect();
+    let info = |wire| BackupInfo::from_wire(newest.info().fleet, wire).unwrap();
+    let mut backups: Vec<BackupInfo> = wires.into_iter().map(info).collect();
     let reader = HistoryReader::with(&newest, vec![&kek], &heads);
     // Remove backup 3 before its manifest is read, and backup 1 before its content is read.
     let of_first = story.open(1).await.manifest().config_bundles();
-    let removed: Vec<_> = of_first.into_iter().chain([points[2].manifest]).collect();
+    let removed: Vec<_> = of_first.into_iter().chain([backups[2].manifest]).collect();
     story.proxy.respond("ReadBundle", move |request: v1::ReadBundleRequest| {
         let is_removed = removed.iter().any(|id| id.as_bytes()[..] == request.bundle_id);
         is_removed.then(|| Err::<(), _>(ApiError::new(Code::BundleNotFound, "no such bundle")))
@@ -32,14 +32,14 @@ async fn history_skips_backups_pruned_while_it_reads() {
     let named = sources::history::ItemNameMatcher::new("menu", None, &[]);
     let wanted: history::HistoryItemFilter = std::sync::Arc::new(move |item| named.matches(item));
     let (timeline, mut unread) =
-        sources::history::timeline(&reader, &points, (&wanted, None), &NoProgress).await.unwrap();
+        sources::history::timeline(&reader, &backups, (&wanted, None), &NoProgress).await.unwrap();
     let gaps: Vec<bool> = (0..4).map(|place| timeline.follows_gap(place)).collect();
     assert_eq!(gaps, [false, true, false, false]);
 
     let comparisons = timeline.steps.iter().map(|step| {
         let side = |place: usize| ComparedBackup {
             reader: &reader,
-            info: &timeline.points[place].info,
+            info: &timeline.backups[place].info,
             beside: &[],
         };
         BackupComparison { sides: [side(step.newer + 1), side(step.newer)], pairs: &step.pairs }
@@ -53,7 +53,7 @@ async fn history_skips_backups_pruned_while_it_reads() {
 
     // Only a backup that is no longer listed counts as pruned. Any other read failure is damage.
     unread.extend(rendered[2][0].unread.clone());
-    points.remove(2);
-    let removed = history::take_removed(&mut unread, &points);
+    backups.remove(2);
+    let removed = history::take_removed(&mut unread, &backups);
     assert_eq!((removed.len(), removed[0].get(), unread.len(), unread[0].0.get()), (1, 3, 1, 1));
 }

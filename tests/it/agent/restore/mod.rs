@@ -11,13 +11,13 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::sync::Arc;
 
+use backup::export::ExportBackupStore;
+use backup::keys::pin_store::KnownHeads;
+use backup::progress::NoProgress;
+use backup::restore::{ConflictPolicy, PlanTotals, RestoreAction};
+use backup::store::BackupSelector;
+use backup::{DecryptionKey, OpenedBackup};
 use bundle::{BundleIdentity, BundleOrigin, Freshness, Kek, Keyring, SigningKey};
-use point::export::ExportPointStore;
-use point::keys::pin_store::KnownHeads;
-use point::point_store::PointSelector;
-use point::progress::NoProgress;
-use point::restore::{ConflictPolicy, PlanTotals, RestoreAction};
-use point::{DecryptionKey, OpenedPoint};
 use proto::v1;
 use proto_types::{ClusterId, Code, Epoch, LogTime, Sequence};
 use tests::faults::malicious_coordinator::{CallFault, bundle_range};
@@ -40,18 +40,19 @@ async fn backed_up(create_tree: fn(&Path)) -> AgentFixture {
 async fn invariant_a1_the_recovery_key_alone_opens_everything() {
     let story = rich().await;
     std::fs::remove_dir_all(story.path("state")).unwrap();
-    let store = story.store(PointSelector::Newest).await;
+    let store = story.store(BackupSelector::Newest).await;
     let mut heads = KnownHeads::in_memory();
-    let point = OpenedPoint::open(store, &story.recovery(), &mut heads, &story.env).await.unwrap();
+    let backup =
+        OpenedBackup::open(store, &story.recovery(), &mut heads, &story.env).await.unwrap();
     // Anyone can encrypt to a public key, so without a pinned signing key only the fingerprint can
     // be compared.
-    assert_eq!(point.origin(), BundleOrigin::Unproven(point.signer().fingerprint()));
-    assert_eq!(point.freshness(), Some(Freshness::Unproven));
+    assert_eq!(backup.origin(), BundleOrigin::Unproven(backup.signer().fingerprint()));
+    assert_eq!(backup.freshness(), Some(Freshness::Unproven));
     assert!(heads.cluster(story.cluster).is_none(), "an unverified backup is not pinned");
     let to = story.path("new/place");
-    let report = restore(&point, &options(&to)).await.unwrap();
+    let report = restore(&backup, &options(&to)).await.unwrap();
     tree::assert_equal(&story.source(), &to);
-    assert_eq!(report.compared, point.manifest().totals.items);
+    assert_eq!(report.compared, backup.manifest().totals.items);
     assert_eq!(report.safety_file, None);
 }
 
@@ -74,11 +75,11 @@ async fn restore_again_finds_nothing_to_do() {
     let story = backed_up(tree::rich_and_large).await;
     let to = story.path("to");
     story.restore(1, &to).await;
-    let point = story.open(1).await;
-    let plan = plan(&point, &options(&to)).await;
+    let backup = story.open(1).await;
+    let plan = plan(&backup, &options(&to)).await;
     let totals = PlanTotals::of(lines(&plan));
     assert!(totals.changes_nothing(), "{totals:?}");
-    assert_eq!(totals.unchanged, point.manifest().totals.items);
+    assert_eq!(totals.unchanged, backup.manifest().totals.items);
     // An interrupted restore is completed. A file named like one of our temporary files may belong
     // to the user.
     std::fs::remove_file(to.join("conf/zero")).unwrap();
@@ -111,7 +112,7 @@ async fn restore_repairs_hard_links_in_one_run() {
         }
     })
     .await;
-    let point = story.open(1).await;
+    let backup = story.open(1).await;
     for (number, damage) in [
         "rm a",
         "rm a b; chmod 400 c",
@@ -129,7 +130,7 @@ async fn restore_repairs_hard_links_in_one_run() {
         let shell =
             std::process::Command::new("sh").args(["-ec", damage]).current_dir(&to).status();
         assert!(shell.unwrap().success());
-        let restored = restore(&point, &options(&to).on_conflict(ConflictPolicy::Overwrite)).await;
+        let restored = restore(&backup, &options(&to).on_conflict(ConflictPolicy::Overwrite)).await;
         restored.expect(damage);
         tree::assert_equal(&story.source(), &to);
     }
@@ -143,8 +144,8 @@ async fn invariant_p1_a_conflict_changes_nothing() {
     tree::write(&to, "big", b"mine");
     tree::write(&to, "other", b"not in the point");
     let before = tree::describe(&to);
-    let point = story.open(1).await;
-    let error = restore(&point, &options(&to)).await.unwrap_err();
+    let backup = story.open(1).await;
+    let error = restore(&backup, &options(&to)).await.unwrap_err();
     assert_eq!(error.code(), Code::Conflict);
     assert!(error.to_string().contains("big"), "{error}");
     assert_eq!(tree::describe(&to), before);
@@ -164,13 +165,13 @@ async fn invariant_p1_safety_file_restores_overwritten_data() {
     tree::write(&to, "extra", b"stays");
     let changed = tree::describe(&to);
 
-    let point = story.open(1).await;
+    let backup = story.open(1).await;
     let overwrite = options(&to).on_conflict(ConflictPolicy::Overwrite);
-    let report = restore(&point, &overwrite).await.unwrap();
+    let report = restore(&backup, &overwrite).await.unwrap();
     assert_eq!(report.totals.overwrite, 4);
     std::fs::remove_file(to.join("extra")).unwrap();
     tree::times(&to, ".", 5, 5);
-    restore(&point, &options(&to)).await.unwrap();
+    restore(&backup, &options(&to)).await.unwrap();
     assert_eq!(tree::describe(&to), untouched);
 
     let safety = report.safety_file.unwrap();
@@ -178,15 +179,15 @@ async fn invariant_p1_safety_file_restores_overwritten_data() {
     for secret in [&b"another secret"[..], b"changed on the target", b"unseal.key"] {
         assert!(!bytes.windows(secret.len()).any(|window| window == secret), "sealed");
     }
-    let store = point::export::ExportPointStore::open(&safety, &story.env).await.unwrap();
-    assert_eq!(store.kind(), point::export::ExportKind::Safety);
+    let store = backup::export::ExportBackupStore::open(&safety, &story.env).await.unwrap();
+    assert_eq!(store.kind(), backup::export::ExportKind::Safety);
     // The machine that wrote the safety file has seen the backup whose sequence number it carries.
     let mut heads = KnownHeads::in_memory();
-    let newest = story.store(PointSelector::Newest).await;
-    OpenedPoint::open(newest, &story.kek(), &mut heads, &story.env).await.unwrap();
+    let newest = story.store(BackupSelector::Newest).await;
+    OpenedBackup::open(newest, &story.kek(), &mut heads, &story.env).await.unwrap();
     assert!(heads.cluster(story.cluster).unwrap().head.is_some());
     let kek = story.kek();
-    let kept = OpenedPoint::open(Arc::new(store), &kek, &mut heads, &story.env).await.unwrap();
+    let kept = OpenedBackup::open(Arc::new(store), &kek, &mut heads, &story.env).await.unwrap();
     assert!(kept.is_safety_file());
     restore(&kept, &overwrite).await.unwrap();
     let now = tree::describe(&to);
@@ -202,9 +203,9 @@ async fn restore_with_skip_policy_keeps_differing_files() {
     std::fs::create_dir(&to).unwrap();
     tree::write(&to, "big", b"mine");
     tree::write(&to, "conf", b"a file where a directory should be");
-    let point = story.open(1).await;
+    let backup = story.open(1).await;
     let skip = options(&to).on_conflict(ConflictPolicy::Skip);
-    let report = restore(&point, &skip).await.unwrap();
+    let report = restore(&backup, &skip).await.unwrap();
     assert_eq!(std::fs::read(to.join("big")).unwrap(), b"mine");
     assert!(to.join("conf").is_file());
     assert!(to.join("secrets/unseal.key").is_file());
@@ -229,8 +230,8 @@ async fn restore_never_writes_through_a_link_in_the_target() {
         std::fs::create_dir(&to).unwrap();
         symlink(&outside, to.join("conf")).unwrap();
         symlink(outside.join("a.yaml"), to.join("big")).unwrap();
-        let point = story.open(1).await;
-        let result = restore(&point, &options(&to).on_conflict(on_conflict)).await;
+        let backup = story.open(1).await;
+        let result = restore(&backup, &options(&to).on_conflict(on_conflict)).await;
         assert_eq!(result.err().map(|error| error.code()), code, "{on_conflict:?}");
         assert_eq!(tree::describe(&outside), before, "{on_conflict:?}");
         if on_conflict == ConflictPolicy::Overwrite {
@@ -246,14 +247,14 @@ async fn restore_never_removes_a_directory_with_contents() {
     std::fs::create_dir_all(to.join("big")).unwrap();
     tree::write(&to, "big/precious", b"x");
     std::fs::create_dir(to.join("link")).unwrap();
-    let point = story.open(1).await;
+    let backup = story.open(1).await;
     let overwrite = options(&to).on_conflict(ConflictPolicy::Overwrite);
-    let error = restore(&point, &overwrite).await.unwrap_err();
+    let error = restore(&backup, &overwrite).await.unwrap_err();
     assert_eq!(error.code(), Code::Conflict);
     assert!(to.join("big/precious").exists());
     // An empty directory is replaced.
     std::fs::remove_dir_all(to.join("big")).unwrap();
-    restore(&point, &overwrite).await.unwrap();
+    restore(&backup, &overwrite).await.unwrap();
     tree::assert_equal(&story.source(), &to);
 }
 
@@ -266,17 +267,17 @@ async fn restore_of_one_file_reads_little_data() {
     tree::write(&source, "d/one.yaml", b"the one that is needed");
     tree::write(&source, "d/two.yaml", b"another");
     story.backup().await;
-    let point = story.open(1).await;
+    let backup = story.open(1).await;
     story.proxy.take_traffic();
     let to = story.path("to");
     let part = options(&to).with_patterns(&["*.yaml"], &["two*"]);
-    restore(&point, &part).await.unwrap();
+    restore(&backup, &part).await.unwrap();
     assert_eq!(std::fs::read(to.join("d/one.yaml")).unwrap(), b"the one that is needed");
     assert!(!to.join("d/two.yaml").exists() && !to.join("big").exists());
     let read = story.proxy.take_traffic()["ReadBundle"].response_bytes;
     assert!(read < 1000, "{read}");
     let none = options(&to).with_patterns(&["*.nothing"], &[]);
-    let error = restore(&point, &none).await.unwrap_err();
+    let error = restore(&backup, &none).await.unwrap_err();
     assert_eq!(error.code(), Code::NothingMatches);
 }
 
@@ -299,19 +300,19 @@ async fn damage_ranges(story: &AgentFixture, mut count: usize) {
 #[tests::simulated]
 async fn invariant_b3_damaged_copy_falls_back_to_another() {
     let story = backed_up(tree::rich_and_large).await;
-    let point = story.open(1).await;
+    let backup = story.open(1).await;
     damage_ranges(&story, 2).await;
     for bytes in [0, 100_000] {
         story.proxy.inject("ReadBundle", CallFault::BreakResponse(bytes), 1);
     }
     let to = story.path("to");
-    restore(&point, &options(&to)).await.unwrap();
+    restore(&backup, &options(&to)).await.unwrap();
     tree::assert_equal(&story.source(), &to);
 
     // If every copy is damaged, the restore fails and writes no wrong file.
     damage_ranges(&story, usize::MAX).await;
     let to = story.path("never");
-    let error = restore(&point, &options(&to)).await.unwrap_err();
+    let error = restore(&backup, &options(&to)).await.unwrap_err();
     assert_eq!(error.code(), Code::Damaged);
     assert!(!to.join("big").exists());
 }
@@ -322,9 +323,9 @@ async fn restore_failure_reports_the_safety_file_path() {
     let to = story.path("to");
     std::fs::create_dir(&to).unwrap();
     tree::write(&to, "big", b"mine");
-    let point = story.open(1).await;
+    let backup = story.open(1).await;
     let overwrite = options(&to).on_conflict(ConflictPolicy::Overwrite);
-    let mut plan = plan(&point, &overwrite).await;
+    let mut plan = plan(&backup, &overwrite).await;
     // This file appears after planning, so it is not in the safety file.
     tree::write(&to, "link", b"appeared");
     let error = plan.execute(&run()).await.unwrap_err();
@@ -359,8 +360,8 @@ async fn restore_reports_a_mismatch_with_the_backup() {
     let story = rich().await;
     let to = story.path("to");
     story.restore(1, &to).await;
-    let point = story.open(1).await;
-    let mut plan = plan(&point, &options(&to)).await;
+    let backup = story.open(1).await;
+    let mut plan = plan(&backup, &options(&to)).await;
     // Modify a file after planning.
     tree::write(&to, "conf/deep/er/b.yaml", b"meanwhile");
     let reports = plan.execute(&run()).await.unwrap();
@@ -373,8 +374,8 @@ async fn restore_reports_a_mismatch_with_the_backup() {
 async fn restore_keeps_files_created_after_planning() {
     let story = rich().await;
     let to = story.path("to");
-    let point = story.open(1).await;
-    let mut plan = plan(&point, &options(&to)).await;
+    let backup = story.open(1).await;
+    let mut plan = plan(&backup, &options(&to)).await;
     std::fs::create_dir(&to).unwrap();
     tree::write(&to, "big", b"appeared");
     let done = plan.execute(&run()).await;
@@ -392,9 +393,9 @@ async fn restore_diff_shows_text_and_hides_secrets() {
     tree::write(&to, "secrets/unseal.key", b"other secret");
     tree::mode(&to, "big", 0o777);
     let before = tree::describe(&to);
-    let point = story.open(1).await;
+    let backup = story.open(1).await;
     let overwrite = options(&to).on_conflict(ConflictPolicy::Overwrite);
-    let plan = plan(&point, &overwrite).await;
+    let plan = plan(&backup, &overwrite).await;
     let diffs = plan.parts().next().unwrap().differences().await.unwrap();
     assert_eq!(tree::describe(&to), before, "a diff changes nothing");
     let of = |path: &str| diffs.iter().find(|diff| diff.path == path).unwrap();
@@ -416,9 +417,9 @@ async fn keys_that_are_wrong_fail_before_decryption() {
     let open = |opener: DecryptionKey| {
         let story = &story;
         async move {
-            let store = story.store(PointSelector::Newest).await;
+            let store = story.store(BackupSelector::Newest).await;
             let mut heads = KnownHeads::in_memory();
-            OpenedPoint::open(store, &opener, &mut heads, &story.env).await.err().unwrap()
+            OpenedBackup::open(store, &opener, &mut heads, &story.env).await.err().unwrap()
         }
     };
     assert_eq!(open(DecryptionKey::Kek(Kek::generate(random))).await.code(), Code::WrongKey);
@@ -455,16 +456,16 @@ fn forge(story: &AgentFixture, cluster: ClusterId) {
         form: bundle::ManifestForm::Full,
         items: vec![],
         totals: bundle::ManifestTotals::default(),
-        proofs: vec![],
+        source_statuses: vec![],
         metadata: Default::default(),
     };
     let none = proto_types::BundleId::ZERO;
     let (_, bytes) =
         bundle::encrypt_manifest(Vec::new(), &keyring, &identity, none, &manifest, random).unwrap();
     let forged = story.serve_forged("manifest", bytes);
-    story.rewrite_backup(1, move |point| {
-        point.manifest_id = forged.bundle_id.clone();
-        point.bundles.push(forged.clone());
+    story.rewrite_backup(1, move |backup| {
+        backup.manifest_id = forged.bundle_id.clone();
+        backup.bundles.push(forged.clone());
     });
 }
 
@@ -477,9 +478,9 @@ async fn invariant_k3_foreign_and_forged_manifests_are_refused() {
         story.reset_proxy();
         forge(&story, cluster);
         for opener in [story.kek(), story.recovery()] {
-            let store = story.store(PointSelector::Newest).await;
+            let store = story.store(BackupSelector::Newest).await;
             let mut heads = KnownHeads::in_memory();
-            let error = OpenedPoint::open(store, &opener, &mut heads, &story.env).await;
+            let error = OpenedBackup::open(store, &opener, &mut heads, &story.env).await;
             assert_eq!(error.err().unwrap().code(), code);
         }
     }
@@ -491,34 +492,34 @@ async fn invariant_k3_rolled_back_manifest_is_rejected() {
     tree::write(&story.source(), "conf/new", b"new");
     story.backup().await;
     let mut heads = KnownHeads::load(&story.path("pins.json")).unwrap();
-    let store = story.store(PointSelector::Newest).await;
-    let point = OpenedPoint::open(store, &story.kek(), &mut heads, &story.env).await.unwrap();
-    assert_eq!(point.origin(), BundleOrigin::Proven, "the wrap requires the cluster key");
-    heads.pin(story.fleet.id, story.cluster, CLUSTER_NAME, *point.signer()).unwrap();
+    let store = story.store(BackupSelector::Newest).await;
+    let backup = OpenedBackup::open(store, &story.kek(), &mut heads, &story.env).await.unwrap();
+    assert_eq!(backup.origin(), BundleOrigin::Proven, "the wrap requires the cluster key");
+    heads.pin(story.fleet.id, story.cluster, CLUSTER_NAME, *backup.signer()).unwrap();
     heads.save().unwrap();
 
     let mut heads = KnownHeads::load(&story.path("pins.json")).unwrap();
     let first = story.catalog_entry(1).await;
     let offered = first.clone();
-    story.rewrite_backup(2, move |point| *point = offered.clone());
-    let store = story.store(PointSelector::Newest).await;
-    let error = OpenedPoint::open(store, &story.recovery(), &mut heads, &story.env).await;
+    story.rewrite_backup(2, move |backup| *backup = offered.clone());
+    let store = story.store(BackupSelector::Newest).await;
+    let error = OpenedBackup::open(store, &story.recovery(), &mut heads, &story.env).await;
     assert_eq!(error.err().unwrap().code(), Code::Rollback);
 
     // Requesting the backup by number is not a rollback, and the pinned key verifies its origin.
-    let store = story.store(PointSelector::Sequence(Sequence::new(1))).await;
-    let opened = OpenedPoint::open(store, &story.recovery(), &mut heads, &story.env).await;
+    let store = story.store(BackupSelector::Sequence(Sequence::new(1))).await;
+    let opened = OpenedBackup::open(store, &story.recovery(), &mut heads, &story.env).await;
     let opened = opened.unwrap();
     assert_eq!((opened.origin(), opened.freshness()), (BundleOrigin::Proven, None));
 
     // Offer the old manifest under the new sequence number.
     story.reset_proxy();
-    story.rewrite_backup(2, move |point| {
-        (point.manifest_id, point.bundles) = (first.manifest_id.clone(), first.bundles.clone());
+    story.rewrite_backup(2, move |backup| {
+        (backup.manifest_id, backup.bundles) = (first.manifest_id.clone(), first.bundles.clone());
     });
-    let store = story.store(PointSelector::Newest).await;
+    let store = story.store(BackupSelector::Newest).await;
     let mut nothing = KnownHeads::in_memory();
-    let error = OpenedPoint::open(store, &story.kek(), &mut nothing, &story.env).await;
+    let error = OpenedBackup::open(store, &story.kek(), &mut nothing, &story.env).await;
     assert_eq!(error.err().unwrap().code(), Code::Rollback);
 }
 
@@ -528,26 +529,26 @@ async fn inspect_verifies_shows_and_compares() {
     tree::write(&story.source(), "conf/new", b"new");
     std::fs::remove_file(story.source().join("dangling")).unwrap();
     story.backup().await;
-    let store = story.store(PointSelector::Newest).await;
+    let store = story.store(BackupSelector::Newest).await;
     let mut heads = KnownHeads::in_memory();
     let nobody = || Arc::new(NoProgress);
     let report =
-        point::inspect::verify_without_key(&store, &heads, &story.env, nobody()).await.unwrap();
+        backup::inspect::verify_without_key(&store, &heads, &story.env, nobody()).await.unwrap();
     assert!(!report.origin_proven);
-    assert_eq!(report.bundles.len(), store.point().bundles.len());
-    let new = OpenedPoint::open(store, &story.kek(), &mut heads, &story.env).await.unwrap();
+    assert_eq!(report.bundles.len(), store.backup().bundles.len());
+    let new = OpenedBackup::open(store, &story.kek(), &mut heads, &story.env).await.unwrap();
     story.proxy.take_traffic();
-    let report = point::inspect::verify_with_key(&new, &heads, nobody()).await.unwrap();
+    let report = backup::inspect::verify_with_key(&new, &heads, nobody()).await.unwrap();
     assert!(report.blobs_opened > 8 && report.origin_proven);
     let stored: u64 = report.bundles.iter().map(|bundle| bundle.bytes).sum();
     let downloaded = story.proxy.take_traffic()["ReadBundle"].response_bytes as u64;
     assert!((stored..stored * 5 / 4).contains(&downloaded), "{downloaded} of {stored} bytes");
-    assert_eq!(report.blobs_opened, point::inspect::decrypt_all(&new, nobody()).await.unwrap());
+    assert_eq!(report.blobs_opened, backup::inspect::decrypt_all(&new, nobody()).await.unwrap());
 
     let old = story.open(1).await;
     let diff =
-        sources::history::diff([&old, &new], &point::history::everything(), false).await.unwrap();
-    let paths = |items: &[point::inspect::ItemListing]| -> Vec<String> {
+        sources::history::diff([&old, &new], &backup::history::everything(), false).await.unwrap();
+    let paths = |items: &[backup::inspect::ItemListing]| -> Vec<String> {
         items.iter().map(|item| item.path.clone()).collect()
     };
     assert_eq!(paths(&diff.added), ["conf/new"]);
@@ -559,11 +560,11 @@ async fn inspect_verifies_shows_and_compares() {
     let middle = bytes.len() / 2;
     bytes[middle] ^= 4;
     story.proxy.serve_bundle(id.clone(), bytes);
-    let store = story.store(PointSelector::Newest).await;
-    let error = point::inspect::verify_without_key(&store, &heads, &story.env, nobody()).await;
+    let store = story.store(BackupSelector::Newest).await;
+    let error = backup::inspect::verify_without_key(&store, &heads, &story.env, nobody()).await;
     let error = error.unwrap_err();
     assert!(matches!(error.code(), Code::Damaged | Code::BadSignature), "{error} {id:?}");
-    let with_key = point::inspect::verify_with_key(&new, &heads, nobody()).await.unwrap_err();
+    let with_key = backup::inspect::verify_with_key(&new, &heads, nobody()).await.unwrap_err();
     assert_eq!(with_key.to_string(), error.to_string());
 }
 
@@ -575,7 +576,7 @@ async fn restore_gives_the_target_itself_its_mode_and_times() {
     tree::mode(&source, ".", 0o750);
     tree::times(&source, ".", 1_000_000_000, 0);
     story.backup().await;
-    let point = story.open(1).await;
+    let backup = story.open(1).await;
 
     // The target is missing, or is an empty directory created by `mkdir`.
     story.restore(1, &story.path("new")).await;
@@ -583,7 +584,7 @@ async fn restore_gives_the_target_itself_its_mode_and_times() {
     let empty = story.path("empty");
     std::fs::create_dir(&empty).unwrap();
     tree::mode(&empty, ".", 0o755);
-    let adjusting = plan(&point, &options(&empty)).await;
+    let adjusting = plan(&backup, &options(&empty)).await;
     let planned = lines(&adjusting)[0];
     assert_eq!((planned.action, planned.reason), (RestoreAction::Adjust, "attributes differ"));
     assert_eq!(planned.changes[0], "mode 0755 -> 0750");
@@ -597,22 +598,22 @@ async fn restore_gives_the_target_itself_its_mode_and_times() {
     tree::write(&theirs, "other", b"theirs");
     tree::mode(&theirs, ".", 0o755);
     let before = tree::describe(&theirs);
-    let error = restore(&point, &options(&theirs)).await.unwrap_err();
+    let error = restore(&backup, &options(&theirs)).await.unwrap_err();
     assert_eq!(error.code(), Code::Conflict, "{error}");
     assert_eq!(tree::describe(&theirs), before);
     let skip = options(&theirs).on_conflict(ConflictPolicy::Skip);
-    restore(&point, &skip).await.unwrap();
+    restore(&backup, &skip).await.unwrap();
     assert_eq!(tree_mode(&theirs, "."), 0o755);
     let overwrite = options(&theirs).on_conflict(ConflictPolicy::Overwrite);
-    let report = restore(&point, &overwrite).await.unwrap();
+    let report = restore(&backup, &overwrite).await.unwrap();
     let line = |root: &Path| tree::describe(root)[Path::new("")].clone();
     assert_eq!(line(&theirs), line(&source));
     // The previous attributes are saved (invariant P1).
     let safety = report.safety_file.expect("a safety file");
-    let store = ExportPointStore::open(&safety, &story.env).await.unwrap();
+    let store = ExportBackupStore::open(&safety, &story.env).await.unwrap();
     let mut heads = KnownHeads::in_memory();
     let kept =
-        OpenedPoint::open(Arc::new(store), &story.kek(), &mut heads, &story.env).await.unwrap();
+        OpenedBackup::open(Arc::new(store), &story.kek(), &mut heads, &story.env).await.unwrap();
     restore(&kept, &overwrite).await.unwrap();
     assert_eq!(tree_mode(&theirs, "."), 0o755);
 }
@@ -625,8 +626,8 @@ async fn restore_plan_lists_differing_attributes() {
     tree::mode(&to, "conf/zero", 0o600);
     tree::times(&to, "conf", 1_000_000_060, 0);
     let attributes = xattr::set(to.join("empty"), "user.new", b"value").is_ok();
-    let point = story.open(1).await;
-    let plan = plan(&point, &options(&to)).await;
+    let backup = story.open(1).await;
+    let plan = plan(&backup, &options(&to)).await;
     let lines = lines(&plan);
     let of = |path: &str| lines.iter().find(|planned| planned.path == path.as_bytes()).unwrap();
     let (zero, conf) = (of("conf/zero"), of("conf"));
@@ -683,18 +684,18 @@ async fn restore_recreates_lost_acls_and_capabilities() {
         assert_eq!(has(path, name).as_ref(), Some(value), "{name}");
         xattr::remove(to.join(path), name).unwrap();
     }
-    let point = story.open(1).await;
-    let found = PlanTotals::of(lines(&plan(&point, &options(&to)).await)).conflict;
+    let backup = story.open(1).await;
+    let found = PlanTotals::of(lines(&plan(&backup, &options(&to)).await)).conflict;
     assert_eq!(found, given.len() as u64, "{given:?}");
     let overwrite = options(&to).on_conflict(ConflictPolicy::Overwrite);
-    restore(&point, &overwrite).await.unwrap();
+    restore(&backup, &overwrite).await.unwrap();
     for (path, name, value) in &given {
         assert_eq!(has(path, name).as_ref(), Some(value), "{name}");
     }
     // A restored file does not keep the ACL inherited from its directory's default ACL.
     if xattr::set(&to, "system.posix_acl_default", &access_list()).is_ok() {
         std::fs::remove_file(to.join("server")).unwrap();
-        restore(&point, &overwrite).await.unwrap();
+        restore(&backup, &overwrite).await.unwrap();
         assert_eq!(has("server", "system.posix_acl_access"), None);
     }
 }
@@ -708,9 +709,9 @@ async fn restore_sets_attributes_of_all_hard_links() {
     // timestamps of all.
     tree::mode(&to, "hard", 0o600);
     tree::times(&to, "hard", 1, 1);
-    let point = story.open(1).await;
+    let backup = story.open(1).await;
     let overwrite = options(&to).on_conflict(ConflictPolicy::Overwrite);
-    let report = restore(&point, &overwrite).await.unwrap();
+    let report = restore(&backup, &overwrite).await.unwrap();
     assert_eq!(report.totals.overwrite, 3);
     tree::assert_equal(&story.source(), &to);
 }

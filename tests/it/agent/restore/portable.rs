@@ -39,19 +39,19 @@ async fn names_are_refused_only_on_macos() {
         std::fs::write(root.join(OsStr::from_bytes(b"latin\xe9")), b"not UTF-8").unwrap();
     })
     .await;
-    let (point, to) = (story.open(1).await, story.path("to"));
+    let (backup, to) = (story.open(1).await, story.path("to"));
     if std::env::var(PLATFORM_VARIABLE).as_deref() != Ok("macos") {
-        restore(&point, &options(&to)).await.unwrap();
+        restore(&backup, &options(&to)).await.unwrap();
         return tree::assert_equal(&story.source(), &to);
     }
     for (include, expected) in [("caf*", "as the same name"), ("latin*", "not valid UTF-8")] {
         let selected = options(&to).with_patterns(&[include], &[]);
-        let error = restore(&point, &selected).await.unwrap_err();
+        let error = restore(&backup, &selected).await.unwrap_err();
         assert_eq!(error.code(), Code::InvalidArgument, "{error}");
         assert!(error.to_string().contains(expected) && !to.exists(), "{error}");
     }
     // The remedy works.
     let selected = options(&to).with_patterns(&[], &["cafe*", "latin*"]);
-    restore(&point, &selected).await.unwrap();
+    restore(&backup, &selected).await.unwrap();
     assert_eq!(std::fs::read(to.join("caf\u{e9}")).unwrap(), b"composed");
 }

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use agent::backup::BackupRequest;
-use point::progress::NoProgress;
+use backup::progress::NoProgress;
 use proto::v1::{self, ProofState};
 use tests::until;
 
@@ -20,8 +20,8 @@ file = "shop.dump"
 min_bytes = 4
 "#;
 
-fn proof(point: &v1::Point) -> ProofState {
-    point.proofs.iter().find(|proof| proof.source == "database").unwrap().state()
+fn source_status(backup: &v1::Point) -> ProofState {
+    backup.proofs.iter().find(|status| status.source == "database").unwrap().state()
 }
 
 fn runs(story: &AgentFixture) -> usize {
@@ -38,14 +38,14 @@ async fn command_failure_keeps_the_previous_output() {
     put("code", "0");
     tree::write(&story.source(), "a", b"1");
     let first = story.backup().await;
-    assert_eq!(proof(&first), ProofState::Proved);
+    assert_eq!(source_status(&first), ProofState::Proved);
 
     // After a failure or too little output, the previous data is kept and the source is incomplete.
     for (dump, code) in [("all", "1"), ("all", "0")] {
         std::fs::write(story.path("dump"), dump).unwrap();
         std::fs::write(story.path("code"), code).unwrap();
         let failed = story.backup().await;
-        assert_eq!(proof(&failed), ProofState::Unproved, "{dump} {code}");
+        assert_eq!(source_status(&failed), ProofState::Unproved, "{dump} {code}");
         let kind = ("source-incomplete".to_owned(), "database".to_owned());
         assert!(story.findings().await.contains_key(&kind));
         let copy = story.path(&format!("copy-{}", failed.sequence));
@@ -59,12 +59,12 @@ async fn command_failure_keeps_the_previous_output() {
     let request = BackupRequest { changes_only: true, ..BackupRequest::default() };
     let engine = story.engine.as_mut().unwrap();
     let changed = engine.run(request, std::sync::Arc::new(NoProgress)).await.unwrap();
-    assert_eq!((runs(&story), proof(&changed)), (before, ProofState::Unproved));
+    assert_eq!((runs(&story), source_status(&changed)), (before, ProofState::Unproved));
     assert!(!changed.unchanged);
 
     std::fs::write(story.path("dump"), "all of it, and more").unwrap();
     let last = story.backup().await;
-    assert_eq!((runs(&story), proof(&last)), (before + 1, ProofState::Proved));
+    assert_eq!((runs(&story), source_status(&last)), (before + 1, ProofState::Proved));
     assert!(story.findings().await.is_empty());
     let again = story.backup().await;
     assert!(again.unchanged, "the same output is no change");

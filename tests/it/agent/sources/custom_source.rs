@@ -4,12 +4,12 @@
 use std::io::Cursor;
 use std::sync::{Arc, Mutex};
 
-use bundle::ItemKind;
-use point::source::{
+use backup::source::{
     AtomicGroup, Entry, EntryAttributes, EntryMetadata, EntryReader, PieceData, PieceReader,
     ReadError, Source, SourceCheck, SourceConfig, SourceError, SourceIssue, SourceListing,
     StorageClass,
 };
+use bundle::ItemKind;
 use proto::v1::{self, ProofState};
 use proto_types::Code;
 
@@ -110,13 +110,13 @@ async fn begin() -> (AgentFixture, Arc<FakeAtomicSource>) {
 }
 
 /// Restores the custom source, and checks that it has both parts or neither.
-async fn restored(story: &AgentFixture, point: &v1::Point) -> Option<KeyAndState> {
-    let to = story.path(&format!("copy-{}", point.sequence));
-    story.restore(point.sequence, &to).await;
+async fn restored(story: &AgentFixture, backup: &v1::Point) -> Option<KeyAndState> {
+    let to = story.path(&format!("copy-{}", backup.sequence));
+    story.restore(backup.sequence, &to).await;
     match ["key", "state"].map(|name| std::fs::read(to.join("safe").join(name)).ok()) {
         [Some(key), Some(state)] => Some(KeyAndState { key, state }),
         [None, None] => None,
-        _ => panic!("point {} has one without the other", point.sequence),
+        _ => panic!("point {} has one without the other", backup.sequence),
     }
 }
 
@@ -132,15 +132,16 @@ async fn seam_state_and_key_commit_together_only_when_verified() {
     // Run the failures both before and after a successful backup.
     let rounds = bad.into_iter().chain([(FakeSourceBehavior::Good, Proved)]);
     let mut good = None;
-    for ((mood, proof), generation) in rounds.clone().chain(rounds).zip(1..) {
+    for ((mood, status), generation) in rounds.clone().chain(rounds).zip(1..) {
         *safe.0.lock().unwrap() = (content(generation), mood);
-        let point = story.backup().await;
-        let proofs: Vec<ProofState> = point.proofs.iter().map(v1::SourceProof::state).collect();
-        assert_eq!(proofs, [Proved, proof], "{generation}: {mood:?}");
+        let backup = story.backup().await;
+        let source_statuses: Vec<ProofState> =
+            backup.proofs.iter().map(v1::SourceProof::state).collect();
+        assert_eq!(source_statuses, [Proved, status], "{generation}: {mood:?}");
         if mood == FakeSourceBehavior::Good {
             good = Some(content(generation));
         }
-        assert!(restored(&story, &point).await == good, "{generation}: {mood:?}");
+        assert!(restored(&story, &backup).await == good, "{generation}: {mood:?}");
     }
 }
 
@@ -152,9 +153,9 @@ async fn seam_stream_uploads_only_the_changed_record() {
     for round in 1..=3 {
         grown.state.splice(..0, tree::noise(RECORD_BYTES, 100 + round));
         safe.0.lock().unwrap().0 = grown.clone();
-        let point = story.backup().await;
-        assert!(point.added_bytes < 2 * RECORD_BYTES as u64, "{round}: {}", point.added_bytes);
-        assert!(restored(&story, &point).await == Some(grown.clone()), "{round}");
+        let backup = story.backup().await;
+        assert!(backup.added_bytes < 2 * RECORD_BYTES as u64, "{round}: {}", backup.added_bytes);
+        assert!(restored(&story, &backup).await == Some(grown.clone()), "{round}");
         assert!(story.backup().await.unchanged, "{round}");
     }
 }

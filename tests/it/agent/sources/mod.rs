@@ -19,8 +19,8 @@ use super::tree;
 const OTHER: &str =
     "[[sources]]\nname = \"vault\"\nkind = \"directory\"\npath = \"vault\"\nkeys = [\"*.key\"]\n";
 
-fn proofs(point: &v1::Point) -> Vec<(&str, ProofState)> {
-    point.proofs.iter().map(|proof| (proof.source.as_str(), proof.state())).collect()
+fn source_statuses(backup: &v1::Point) -> Vec<(&str, ProofState)> {
+    backup.proofs.iter().map(|status| (status.source.as_str(), status.state())).collect()
 }
 
 #[tests::simulated]
@@ -37,21 +37,21 @@ async fn invariant_b4_unreachable_source_keeps_data_and_others_continue() {
     tree::write(&source, "a", b"1");
     tree::write(&source, "gone", b"1");
     let first = story.backup().await;
-    assert_eq!(proofs(&first), [("directory", Proved), ("vault", Proved)]);
+    assert_eq!(source_statuses(&first), [("directory", Proved), ("vault", Proved)]);
 
     // One source is unreachable and keeps its items. Deletions in the other source are recorded.
     fs::rename(&vault, &away).unwrap();
     tree::write(&source, "a", b"2");
     fs::remove_file(source.join("gone")).unwrap();
     let second = story.backup().await;
-    assert_eq!(proofs(&second), [("directory", Proved), ("vault", Failed)]);
+    assert_eq!(source_statuses(&second), [("directory", Proved), ("vault", Failed)]);
     let status = story.engine.as_ref().unwrap().status();
     assert!(status.incomplete.starts_with("vault: could not be read"), "{}", status.incomplete);
     let found = ("source-out-of-reach".to_owned(), "vault".to_owned());
     assert!(story.findings().await.contains_key(&found));
     // A full backup with a new key bundle still keeps the items that cannot be read.
     let third = story.try_backup(true).await.unwrap();
-    assert_eq!(proofs(&third), [("directory", Proved), ("vault", Failed)]);
+    assert_eq!(source_statuses(&third), [("directory", Proved), ("vault", Failed)]);
     // An agent that has lost everything but its keys continues from that backup.
     story.engine = None;
     fs::remove_dir_all(story.path("state/cache")).unwrap();
@@ -78,7 +78,7 @@ async fn invariant_b4_unreachable_source_keeps_data_and_others_continue() {
     fs::rename(&away, &vault).unwrap();
     fs::remove_file(vault.join("old")).unwrap();
     let last = story.backup().await;
-    assert_eq!(proofs(&last), [("directory", Proved), ("vault", Proved)]);
+    assert_eq!(source_statuses(&last), [("directory", Proved), ("vault", Proved)]);
     let copy = story.path("copy");
     story.restore(last.sequence, &copy).await;
     tree::assert_equal(&vault, &copy.join("vault"));

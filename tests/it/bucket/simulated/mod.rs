@@ -51,14 +51,14 @@ impl SimulatedFleet {
         }
         std::fs::create_dir(&login).unwrap();
         for file in
-            std::fs::read_dir(fleet.operator()).unwrap().flatten().filter(|it| it.path().is_file())
+            std::fs::read_dir(fleet.user_dir()).unwrap().flatten().filter(|it| it.path().is_file())
         {
             std::fs::copy(file.path(), login.join(file.file_name())).unwrap();
         }
         let mut agent = EnrolledAgent::in_directory(&fleet, "harbour");
         let _ = agent.enroll(&cluster_token(&fleet, &["harbour"]).await, &[]).await.success();
         agent.start().await;
-        Self { agent, admin: Cli::with_operator_dir(&login), store, url, fleet }
+        Self { agent, admin: Cli::with_user_dir(&login), store, url, fleet }
     }
 
     fn path(&self, name: &str) -> String {

@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
-use bundle::{ItemKind, Xattr};
-use point::source::{
+use backup::source::{
     Entry, EntryAttributes, EntryMetadata, EntryReader, PieceData, ReadError, Source, SourceCheck,
     SourceConfig, SourceError, SourceListing, StorageClass,
 };
+use bundle::{ItemKind, Xattr};
 use proto_types::lock;
 use serde_json::json;
 use tests::wait::until_true;

@@ -167,9 +167,9 @@ async fn kubernetes_a_kind_without_watch_is_listed_once() {
 /// Returns the capture time of each backup in Unix milliseconds.
 async fn capture_times(agent: &Agent) -> Vec<u64> {
     let listed = agent.cli.json(&["backup", "list", "--cluster", &agent.cluster]).await;
-    let points = listed.as_array().or_else(|| listed["points"].as_array()).cloned();
-    let taken = |point: &Value| point["taken_ms"].as_u64().expect("a time");
-    let mut taken: Vec<u64> = points.unwrap_or_default().iter().map(taken).collect();
+    let backups = listed.as_array().or_else(|| listed["points"].as_array()).cloned();
+    let taken = |backup: &Value| backup["taken_ms"].as_u64().expect("a time");
+    let mut taken: Vec<u64> = backups.unwrap_or_default().iter().map(taken).collect();
     taken.sort_unstable();
     taken
 }

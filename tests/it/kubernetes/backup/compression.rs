@@ -24,7 +24,7 @@ async fn kubernetes_dictionaries_shrink_backups_and_survive_damage() {
     }
 
     // An agent without dictionaries makes the first backup, if one is available.
-    let admin = fleet.operator(proto::identity::Role::Admin);
+    let admin = fleet.user(proto::identity::Role::Admin);
     let new = Cli::for_fleet(&fleet.scratch("admin"), &fleet.addresses(), admin.files());
     let release = tests::host::released::below(test, tests::host::released::LEVEL_0_2_0).last();
     let old = release.map(|release| new.with_program(&release.program));

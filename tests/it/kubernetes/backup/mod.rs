@@ -47,9 +47,9 @@ pub(crate) async fn start_cluster_with(
 /// Returns the newest backup's sequence number, or 0 if there is none.
 pub(crate) async fn newest(agent: &Agent) -> u64 {
     let listed = agent.cli.json(&["backup", "list", "--cluster", &agent.cluster]).await;
-    let points = listed.as_array().or_else(|| listed["points"].as_array()).cloned();
-    let points = points.unwrap_or_default();
-    points.iter().filter_map(|point| point["sequence"].as_u64()).max().unwrap_or(0)
+    let backups = listed.as_array().or_else(|| listed["points"].as_array()).cloned();
+    let backups = backups.unwrap_or_default();
+    backups.iter().filter_map(|backup| backup["sequence"].as_u64()).max().unwrap_or(0)
 }
 
 /// Returns the item paths of the newest backup, each with its secret flag.
@@ -61,8 +61,8 @@ pub(crate) async fn items(agent: &Agent) -> Vec<(String, bool)> {
 pub(crate) async fn items_of(agent: &Agent, sequence: u64) -> Vec<(String, bool)> {
     let kek = agent.kek();
     let kek = kek.to_str().expect("test paths are UTF-8");
-    let point = format!("{}@{sequence}", agent.cluster);
-    let shown = agent.cli.json(&["backup", "show", &point, "--kek", kek]).await;
+    let backup = format!("{}@{sequence}", agent.cluster);
+    let shown = agent.cli.json(&["backup", "show", &backup, "--kek", kek]).await;
     let items = shown["contents"].as_array().expect("contents").clone();
     let text = |item: &Value| item["path"].as_str().expect("a path").to_owned();
     items.iter().map(|item| (text(item), item["secret"] == Value::Bool(true))).collect()
@@ -123,8 +123,8 @@ async fn kubernetes_collects_user_objects_and_ignores_noise() {
     server.request("PUT", app, Some(&touched)).await.expect("it is changed");
     assert_eq!(agent.backup().await, 2);
     let listed = agent.cli.json(&["backup", "list", "--cluster", &agent.cluster]).await;
-    let points = listed.as_array().or_else(|| listed["points"].as_array()).expect("points");
-    let second = points.iter().find(|p| p["sequence"] == json!(2)).expect("point 2");
+    let backups = listed.as_array().or_else(|| listed["points"].as_array()).expect("points");
+    let second = backups.iter().find(|p| p["sequence"] == json!(2)).expect("point 2");
     assert_eq!(second["added_bytes"], json!(0), "{second}");
 
     // Status is kept only for the configured objects.
@@ -148,8 +148,8 @@ async fn kubernetes_collects_user_objects_and_ignores_noise() {
         agent.backup().await;
         let listed =
             agent.cli.json(&["backup", "list", "--cluster", &agent.cluster, "--limit", "1"]).await;
-        let points = listed.as_array().or_else(|| listed["points"].as_array()).expect("points");
-        added.push(points[0]["added_bytes"].as_u64().expect("a number"));
+        let backups = listed.as_array().or_else(|| listed["points"].as_array()).expect("points");
+        added.push(backups[0]["added_bytes"].as_u64().expect("a number"));
     }
     assert!(added[0] < 20_000 && added[1] > 60_000, "{added:?}");
 }

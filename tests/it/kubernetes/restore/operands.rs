@@ -170,7 +170,7 @@ async fn first_restore_reports_verification_in_one_line() {
     let agent = Agent::enroll(&fleet, fleet.cluster(), &source, &[]).await;
     std::fs::write(source.join("menu"), "soup").expect("the source is writable");
     agent.backup().await;
-    let viewer = fleet.operator(Role::Viewer);
+    let viewer = fleet.user(Role::Viewer);
     let cli = Cli::for_fleet(&fleet.scratch("laptop"), &fleet.addresses(), viewer.files());
     let (key, out) = (fleet.recovery_files(), fleet.scratch("out").join("restored"));
     let arguments =

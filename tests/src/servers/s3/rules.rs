@@ -170,7 +170,7 @@ impl EmulatedS3Service {
         let names = || request.headers().keys().map(http::HeaderName::as_str);
         let has_checksum = names().any(|name| name.starts_with("x-amz-checksum-"));
         let is_write = ask.policy_action() == "s3:PutObject";
-        let is_proved = has_checksum || header(request, "content-md5").is_some();
+        let is_verified = has_checksum || header(request, "content-md5").is_some();
         let part = parameter(request, "partNumber").and_then(|number| number.parse::<u64>().ok());
         let copied = header(request, "x-amz-copy-source").and_then(|source| self.length(source));
         let exceeds =
@@ -178,7 +178,7 @@ impl EmulatedS3Service {
         let bad = |code, text| Some((StatusCode::BAD_REQUEST, code, text));
         if rules.wants_checksums
             && matches!(ask, S3Operation::Put | S3Operation::Part)
-            && !is_proved
+            && !is_verified
         {
             bad("InvalidRequest", "Content-MD5 OR x-amz-checksum- HTTP header is required")
         } else if rules.knows_no_checksums && is_write && has_checksum {

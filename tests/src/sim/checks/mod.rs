@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use coordinator::AppliedStateObserver;
-use coordinator_core::{PointRow, State, Voters};
+use coordinator_core::{BackupRow, State, Voters};
 use proto_types::{BundleId, ClusterId, LogIndex, NodeId, Sequence};
 use storage_testing::disk::SimDisk;
 
@@ -41,7 +41,7 @@ struct InvariantCheckerState {
     newest: Option<SimAppliedState>,
     by_node: BTreeMap<NodeId, SimAppliedState>,
     /// Backups as first committed. Only their wrapped keys may be replaced later.
-    points: BTreeMap<(ClusterId, Sequence), PointRow>,
+    backups: BTreeMap<(ClusterId, Sequence), BackupRow>,
     /// The highest log time so far. Holds that ended before it may have expired.
     latest_time_ms: u64,
     checked: u64,
@@ -98,8 +98,8 @@ impl InvariantChecker {
         let Some(SimAppliedState { state, .. }) = &inner.newest else { return false };
         state.cluster_named(cluster).is_some_and(|row| {
             let sequence = Sequence::new(sequence);
-            inner.points.contains_key(&(row.id, sequence))
-                && state.point(&row.id, sequence).is_none()
+            inner.backups.contains_key(&(row.id, sequence))
+                && state.backup(&row.id, sequence).is_none()
         })
     }
 
@@ -150,15 +150,15 @@ impl InvariantChecker {
             }
         }
         if inner.newest.as_ref().is_none_or(|newest| newest.index < index) {
-            problems.extend(invariant_b3_points_never_change(&mut inner.points, state));
-            problems.extend(invariant_b4_a_point_has_its_keys(state));
-            problems.extend(invariant_k3_points_name_their_predecessor(&inner.points, state));
+            problems.extend(invariant_b3_backups_never_change(&mut inner.backups, state));
+            problems.extend(invariant_b4_a_backup_has_its_keys(state));
+            problems.extend(invariant_k3_backups_name_their_predecessor(&inner.backups, state));
             inner.latest_time_ms = inner.latest_time_ms.max(state.log_time().as_millis());
             let mut holds = self.oracle.holds();
             holds.retain(|hold| hold.until_ms > inner.latest_time_ms);
             problems.extend(invariant_b2_held_backups_stay(&holds, state));
             if let Some(before) = &inner.newest {
-                problems.extend(tasks::check_runs(&inner.points, &before.state, state));
+                problems.extend(tasks::check_runs(&inner.backups, &before.state, state));
                 match invariant_b2_pruning_is_allowed(self.policy, &before.state, state) {
                     Ok(pruned) => inner.pruned += pruned,
                     Err(problem) => problems.push(problem),
@@ -201,9 +201,9 @@ fn invariant_e1_epochs_only_grow(
 ) -> Option<String> {
     before.state.clusters().find_map(|was| {
         let is = now.state.cluster(&was.id)?;
-        let point = now.state.newest_point(&was.id);
-        let committed_by_older = point.is_some_and(|point| {
-            point.epoch < was.epoch && before.state.point(&was.id, point.sequence).is_none()
+        let backup = now.state.newest_backup(&was.id);
+        let committed_by_older = backup.is_some_and(|backup| {
+            backup.epoch < was.epoch && before.state.backup(&was.id, backup.sequence).is_none()
         });
         (is.epoch < was.epoch || committed_by_older).then(|| {
             format!("invariant_e1: an epoch of {} before {} did something", was.name, was.epoch)
@@ -211,61 +211,61 @@ fn invariant_e1_epochs_only_grow(
     })
 }
 
-fn invariant_b3_points_never_change(
-    known: &mut BTreeMap<(ClusterId, Sequence), PointRow>,
+fn invariant_b3_backups_never_change(
+    known: &mut BTreeMap<(ClusterId, Sequence), BackupRow>,
     state: &State,
 ) -> Option<String> {
     for cluster in state.clusters() {
         // Check only the newest backups. Older ones were checked when they were new.
-        for point in state.points(&cluster.id).rev().take(8) {
-            let place = (point.cluster, point.sequence);
+        for backup in state.backups(&cluster.id).rev().take(8) {
+            let place = (backup.cluster, backup.sequence);
             let Some(was) = known.get(&place) else {
-                known.insert(place, point.clone());
+                known.insert(place, backup.clone());
                 continue;
             };
             let but_for_wraps =
-                PointRow { wraps: was.wraps, needs: was.needs.clone(), ..point.clone() };
+                BackupRow { wraps: was.wraps, needs: was.needs.clone(), ..backup.clone() };
             // A commit time may be corrected if it was far from the agent's time.
             let was_wrong = was.committed.as_millis().abs_diff(was.taken.as_millis()) > 60_000;
-            let committed = if was_wrong { was.committed } else { point.committed };
-            let but_for_wraps = PointRow { committed, ..but_for_wraps };
+            let committed = if was_wrong { was.committed } else { backup.committed };
+            let but_for_wraps = BackupRow { committed, ..but_for_wraps };
             if but_for_wraps != *was {
-                return Some(format!("invariant_b3: {}@{} changed", cluster.name, point.sequence));
+                return Some(format!("invariant_b3: {}@{} changed", cluster.name, backup.sequence));
             }
         }
     }
     None
 }
 
-fn invariant_b4_a_point_has_its_keys(state: &State) -> Option<String> {
+fn invariant_b4_a_backup_has_its_keys(state: &State) -> Option<String> {
     state.clusters().find_map(|cluster| {
-        let point = state.newest_point(&cluster.id)?;
-        let keys = state.bundle(&point.key_bundle);
+        let backup = state.newest_backup(&cluster.id)?;
+        let keys = state.bundle(&backup.key_bundle);
         let held = keys.map(|row| &row.facts.dek_ids[..]).unwrap_or_default();
         let is_open = |(_, row): (&BundleId, &coordinator_core::BundleRow)| {
             row.facts.dek_ids.iter().all(|id| held.contains(id))
         };
         let is_whole = keys.is_some()
-            && point.needs.contains(&point.wraps)
-            && point.needs.contains(&point.manifest)
-            && point.needs.iter().all(|id| state.bundle(id).is_some())
-            && state.bundles_of(point).all(is_open);
+            && backup.needs.contains(&backup.wraps)
+            && backup.needs.contains(&backup.manifest)
+            && backup.needs.iter().all(|id| state.bundle(id).is_some())
+            && state.bundles_of(backup).all(is_open);
         (!is_whole)
-            .then(|| format!("invariant_b4: {}@{} lacks a key", cluster.name, point.sequence))
+            .then(|| format!("invariant_b4: {}@{} lacks a key", cluster.name, backup.sequence))
     })
 }
 
-fn invariant_k3_points_name_their_predecessor(
-    known: &BTreeMap<(ClusterId, Sequence), PointRow>,
+fn invariant_k3_backups_name_their_predecessor(
+    known: &BTreeMap<(ClusterId, Sequence), BackupRow>,
     state: &State,
 ) -> Option<String> {
     state.clusters().find_map(|cluster| {
-        let point = state.newest_point(&cluster.id)?;
+        let backup = state.newest_backup(&cluster.id)?;
         // The predecessor may be pruned.
-        let mut older = known.range((cluster.id, Sequence::new(0))..(cluster.id, point.sequence));
+        let mut older = known.range((cluster.id, Sequence::new(0))..(cluster.id, backup.sequence));
         let parent = older.next_back().map_or(Sequence::new(0), |(_, before)| before.sequence);
-        (point.parent != parent || cluster.head.sequence != point.sequence).then(|| {
-            format!("invariant_k3: {}@{} does not follow {parent}", cluster.name, point.sequence)
+        (backup.parent != parent || cluster.head.sequence != backup.sequence).then(|| {
+            format!("invariant_k3: {}@{} does not follow {parent}", cluster.name, backup.sequence)
         })
     })
 }
@@ -288,7 +288,7 @@ pub fn invariant_b1_needed_bundles_are_on_a_majority(
 ) -> Option<String> {
     let voters = applied.voters.single_set()?;
     applied.state.bundles().find_map(|(id, row)| {
-        if row.points == 0 || row.in_log {
+        if row.backups == 0 || row.in_log {
             return None;
         }
         if let Some(is_whole) = objects.and_then(|objects| objects.holds(id, row)) {
@@ -310,7 +310,7 @@ pub fn invariant_b1_needed_bundles_are_on_a_majority(
                 "invariant_b1: bundle {} is on {count} of {} voters, and {} points need it",
                 id.short(),
                 voters.len(),
-                row.points
+                row.backups
             )
         })
     })

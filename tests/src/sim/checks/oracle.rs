@@ -18,7 +18,7 @@ pub type SimSourceFiles = BTreeMap<String, Vec<u8>>;
 
 /// An acknowledged backup.
 #[derive(Clone)]
-pub struct AcknowledgedPoint {
+pub struct AcknowledgedBackup {
     /// The manifest ID.
     pub manifest: Vec<u8>,
     /// The epoch of the agent that committed it.
@@ -33,7 +33,7 @@ pub struct AcknowledgedPoint {
 
 #[derive(Default)]
 struct ClusterObservations {
-    acknowledged: BTreeMap<u64, AcknowledgedPoint>,
+    acknowledged: BTreeMap<u64, AcknowledgedBackup>,
     /// The newest sequence number that a read has returned.
     seen: u64,
     reads: u64,
@@ -91,26 +91,26 @@ impl Oracle {
     }
 
     /// Records a backup that was acknowledged to its agent.
-    pub fn record_point(&self, cluster: &str, point: &v1::Point, files: Arc<SimSourceFiles>) {
+    pub fn record_backup(&self, cluster: &str, backup: &v1::Point, files: Arc<SimSourceFiles>) {
         let at = self.trace.now();
         let mut inner = self.lock();
         let observed = inner.observations.entry(cluster.to_owned()).or_default();
-        let new = AcknowledgedPoint {
-            manifest: point.manifest_id.to_vec(),
-            epoch: point.epoch,
-            taken_ms: point.taken_ms,
+        let new = AcknowledgedBackup {
+            manifest: backup.manifest_id.to_vec(),
+            epoch: backup.epoch,
+            taken_ms: backup.taken_ms,
             files,
             at,
         };
-        let twice = observed.acknowledged.insert(point.sequence, new);
+        let twice = observed.acknowledged.insert(backup.sequence, new);
         drop(inner);
         if twice.is_some() {
-            self.fail(format!("{cluster}@{} was acknowledged to two backups", point.sequence));
+            self.fail(format!("{cluster}@{} was acknowledged to two backups", backup.sequence));
         }
     }
 
     /// Forgets all acknowledged backups, because a rollback reuses their numbers.
-    pub fn forget_points(&self) {
+    pub fn forget_backups(&self) {
         for observed in self.lock().observations.values_mut() {
             observed.forgotten += std::mem::take(&mut observed.acknowledged).len() as u64;
             observed.seen = 0;
@@ -153,7 +153,7 @@ impl Oracle {
     }
 
     /// Returns all acknowledged backups of a cluster.
-    pub fn points(&self, cluster: &str) -> BTreeMap<u64, AcknowledgedPoint> {
+    pub fn backups(&self, cluster: &str) -> BTreeMap<u64, AcknowledgedBackup> {
         self.lock()
             .observations
             .get(cluster)
@@ -180,11 +180,11 @@ impl Oracle {
     /// compared.
     pub fn totals(&self) -> (u64, u64, u64) {
         let inner = self.lock();
-        let points = inner
+        let backups = inner
             .observations
             .values()
             .map(|observed| observed.acknowledged.len() as u64 + observed.forgotten)
             .sum();
-        (points, inner.observations.values().map(|observed| observed.reads).sum(), inner.opened)
+        (backups, inner.observations.values().map(|observed| observed.reads).sum(), inner.opened)
     }
 }

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use coordinator_core::{FindingScope, PointRow, ProofState, State};
+use coordinator_core::{BackupRow, Completeness, FindingScope, State};
 
 /// The kind of finding with which a simulated agent holds a backup. Its subject is the backup's number.
 pub const HOLDING_FINDING: &str = "simulated-loss";
@@ -49,26 +49,30 @@ impl RetentionPolicy {
         )
     }
 
-    /// Returns the rule that keeps `point`. `all` are the cluster's backups, oldest first.
-    fn rule_keeping(self, point: &PointRow, all: &[&PointRow]) -> Option<&'static str> {
-        let time = |point: &PointRow| point.committed.as_millis();
+    /// Returns the rule that keeps `backup`. `all` are the cluster's backups, oldest first.
+    fn rule_keeping(self, backup: &BackupRow, all: &[&BackupRow]) -> Option<&'static str> {
+        let time = |backup: &BackupRow| backup.committed.as_millis();
         // Invariant M1: only the agent's own backups displace one of its own.
-        let newer = all.iter().filter(|other| other.sequence > point.sequence);
-        if newer.filter(|other| point.is_requested || !other.is_requested).count() < self.last {
+        let newer = all.iter().filter(|other| other.sequence > backup.sequence);
+        if newer.filter(|other| backup.is_requested || !other.is_requested).count() < self.last {
             return Some("last");
         }
-        if time(all.last()?) - time(point) <= self.within * 1000 {
+        if time(all.last()?) - time(backup) <= self.within * 1000 {
             return Some("within");
         }
         // `hourly` prefers complete backups, which this oracle does not model.
-        if all.iter().flat_map(|it| &it.proofs).any(|proof| proof.state != ProofState::Proved) {
+        if all
+            .iter()
+            .flat_map(|it| &it.source_statuses)
+            .any(|status| status.state != Completeness::Complete)
+        {
             return None;
         }
         let newest_by_hour: BTreeMap<_, _> =
             all.iter().map(|it| (time(it) / HOUR_MS, it.sequence)).collect();
         let is_newest =
-            newest_by_hour.values().rev().take(self.hourly).any(|it| *it == point.sequence);
-        let is_oldest = newest_by_hour.len() < self.hourly && all[0].sequence == point.sequence;
+            newest_by_hour.values().rev().take(self.hourly).any(|it| *it == backup.sequence);
+        let is_oldest = newest_by_hour.len() < self.hourly && all[0].sequence == backup.sequence;
         (is_newest || is_oldest).then_some("hourly")
     }
 }
@@ -89,16 +93,16 @@ pub fn invariant_b2_pruning_is_allowed(
             let keys = state.findings_of(FindingScope::Cluster(cluster.id)).map(|(key, _)| key);
             keys.filter(|key| key.kind == HOLDING_FINDING).map(|key| key.subject.clone()).collect()
         };
-        let is_gone = |point: &&PointRow| after.point(&cluster.id, point.sequence).is_none();
-        for point in before.points(&cluster.id).filter(is_gone) {
-            let added = after.points(&cluster.id).filter(|it| it.sequence > cluster.head.sequence);
-            let all: Vec<_> = before.points(&cluster.id).chain(added).collect();
-            let number = point.sequence.get().to_string();
+        let is_gone = |backup: &&BackupRow| after.backup(&cluster.id, backup.sequence).is_none();
+        for backup in before.backups(&cluster.id).filter(is_gone) {
+            let added = after.backups(&cluster.id).filter(|it| it.sequence > cluster.head.sequence);
+            let all: Vec<_> = before.backups(&cluster.id).chain(added).collect();
+            let number = backup.sequence.get().to_string();
             let is_held = held_in(before).contains(&number) && held_in(after).contains(&number);
             let reason = match policy {
                 None => Some("no policy"),
                 Some(_) if is_held => Some("held by a finding"),
-                Some(policy) => policy.rule_keeping(point, &all),
+                Some(policy) => policy.rule_keeping(backup, &all),
             };
             if let Some(reason) = reason {
                 let name = &cluster.name;
@@ -122,5 +126,5 @@ pub fn invariant_b2_held_backups_stay(holds: &[AcknowledgedHold], state: &State)
 /// Returns whether a state contains this backup.
 pub fn has_backup(state: &State, cluster: &str, sequence: u64) -> bool {
     let sequence = proto_types::Sequence::new(sequence);
-    state.cluster_named(cluster).is_some_and(|row| state.point(&row.id, sequence).is_some())
+    state.cluster_named(cluster).is_some_and(|row| state.backup(&row.id, sequence).is_some())
 }

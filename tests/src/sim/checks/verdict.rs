@@ -2,20 +2,20 @@
 
 use std::collections::BTreeSet;
 
-use coordinator_core::{BundleRow, Cluster, PointRow, State};
+use coordinator_core::{BackupRow, BundleRow, Cluster, State};
 use proto_types::BundleId;
 
 use super::bundle_path;
-use crate::sim::operator::SimAdminRequest;
+use crate::sim::admin::SimAdminRequest;
 use crate::sim::world::SimWorld;
 
 /// Returns the clusters that the state calls protected, each with its newest backup.
-fn protected(state: &State) -> impl Iterator<Item = (&Cluster, Option<&PointRow>)> {
+fn protected(state: &State) -> impl Iterator<Item = (&Cluster, Option<&BackupRow>)> {
     let findings = state.critical_fleet_findings();
     let clusters = state.clusters().filter(move |cluster| {
         state.evaluate_protection(cluster, &findings, false, state.log_time()).verdict.protected
     });
-    clusters.map(|cluster| (cluster, state.newest_point(&cluster.id)))
+    clusters.map(|cluster| (cluster, state.newest_backup(&cluster.id)))
 }
 
 /// Returns whether an intact copy of a bundle exists, whatever the coordinators believe.
@@ -31,12 +31,12 @@ fn has_intact_copy(world: &SimWorld, id: &BundleId, row: &BundleRow) -> bool {
 /// `corrupted` is excused until the coordinators have found that no copy is left.
 pub fn check_protected_clusters(world: &SimWorld, corrupted: &BTreeSet<BundleId>) {
     let Some(newest) = world.checks.newest() else { return };
-    for (cluster, point) in protected(&newest.state) {
+    for (cluster, backup) in protected(&newest.state) {
         let is_available = |(id, row): (&BundleId, &BundleRow)| match corrupted.contains(id) {
             true => !row.has_no_copy(),
             false => has_intact_copy(world, id, row),
         };
-        if !point.is_some_and(|point| newest.state.bundles_of(point).all(is_available)) {
+        if !backup.is_some_and(|backup| newest.state.bundles_of(backup).all(is_available)) {
             let name = &cluster.name;
             world.oracle.fail(format!("{name} is called protected, but cannot be restored"));
         }
@@ -47,8 +47,8 @@ pub fn check_protected_clusters(world: &SimWorld, corrupted: &BTreeSet<BundleId>
 pub fn restore_protected_clusters(world: &SimWorld) {
     let Some(newest) = world.checks.newest() else { return };
     let mut count = 0;
-    for (cluster, point) in protected(&newest.state) {
-        let sequences = point.map(|point| point.sequence.get()).into_iter().collect();
+    for (cluster, backup) in protected(&newest.state) {
+        let sequences = backup.map(|backup| backup.sequence.get()).into_iter().collect();
         world
             .admin_queue
             .submit(SimAdminRequest::Open { cluster: cluster.name.clone(), sequences });

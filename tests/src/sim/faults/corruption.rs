@@ -3,11 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use coordinator_core::{PointRow, State};
+use coordinator_core::{BackupRow, State};
 use proto_types::{BundleId, ClusterId};
 
+use crate::sim::admin::SimAdminRequest;
 use crate::sim::checks::{bundle_path, verdict};
-use crate::sim::operator::SimAdminRequest;
 use crate::sim::wait_until;
 use crate::sim::world::SimWorld;
 
@@ -67,7 +67,7 @@ pub fn corrupt_new_bundles(world: &mut SimWorld) {
 /// Returns the largest bundle that the cluster's newest backup has just uploaded. Bundles in the
 /// Raft log are skipped, because the log is another copy.
 fn new_bundle(before: &State, after: &State, cluster: ClusterId) -> Option<BundleId> {
-    let bundles = after.bundles_of(after.newest_point(&cluster)?);
+    let bundles = after.bundles_of(after.newest_backup(&cluster)?);
     let uploaded = bundles.filter(|(id, row)| !row.in_log && before.bundle(id).is_none());
     uploaded.max_by_key(|(_, row)| row.facts.bytes).map(|(id, _)| *id)
 }
@@ -96,6 +96,6 @@ fn restorable(
     let object = world.objects.as_ref().zip(state.bundle(&bundle));
     let is_repaired = hashes.contains(&bundle)
         || object.is_some_and(|(objects, row)| objects.holds(&bundle, row) == Some(true));
-    let is_intact = |point: &&PointRow| is_repaired || !point.needs.contains(&bundle);
-    state.points(&cluster).rev().find(is_intact).map(|point| point.sequence.get())
+    let is_intact = |backup: &&BackupRow| is_repaired || !backup.needs.contains(&bundle);
+    state.backups(&cluster).rev().find(is_intact).map(|backup| backup.sequence.get())
 }

@@ -15,8 +15,8 @@ use std::io::ErrorKind;
 use proto_types::{BundleId, NodeId};
 use storage_testing::disk::{CrashLoss, DiskOperation};
 
+use super::admin::{SimAdminOutcome, SimAdminRequest};
 use super::net::{HostId, NetworkConditions};
-use super::operator::{SimAdminOutcome, SimAdminRequest};
 use super::world::{MEMBERS_MAX, SimWorld};
 
 /// A scheduled action that starts, continues or reverts a fault.
@@ -370,7 +370,7 @@ impl SimFaultInjector {
     }
 
     /// Continues a membership change after the simulated user has completed a request.
-    pub fn on_operator_result(&mut self, world: &mut SimWorld, done: &SimAdminOutcome) {
+    pub fn on_admin_result(&mut self, world: &mut SimWorld, done: &SimAdminOutcome) {
         match done {
             SimAdminOutcome::Added { host, node } if u64::from(*host) == *node => {
                 world.add_member(*host);

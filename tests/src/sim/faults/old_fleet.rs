@@ -12,9 +12,9 @@ use proto::v1::restore_client::RestoreClient;
 use proto_types::{BundleId, Level, NodeId};
 
 use super::total_rollback::{Backup, RecoveryStep, move_to_bucket, restore, run_step};
+use crate::sim::admin::SimAdmin;
 use crate::sim::net::{HostId, address};
 use crate::sim::objects::FaultyObjectStore;
-use crate::sim::operator::SimAdmin;
 use crate::sim::world::{AGENTS, MEMBERS_MAX, SimWorld};
 use crate::sim::{run_for, wait_until};
 
@@ -122,10 +122,10 @@ fn check_backups(world: &mut SimWorld, objects: &FaultyObjectStore, recovered: &
     let clusters: BTreeSet<String> =
         world.agents.iter().map(|agent| agent.site.cluster.clone()).collect();
     for name in clusters {
-        let acknowledged = world.oracle.points(&name);
+        let acknowledged = world.oracle.backups(&name);
         let id = recovered.cluster_named(&name).map(|cluster| cluster.id);
-        let kept = id.iter().flat_map(|id| recovered.points(id));
-        let kept: Vec<u64> = kept.map(|point| point.sequence.get()).collect();
+        let kept = id.iter().flat_map(|id| recovered.backups(id));
+        let kept: Vec<u64> = kept.map(|backup| backup.sequence.get()).collect();
         // A newer backup may have been committed without an acknowledgement.
         let newest = acknowledged.keys().next_back();
         if kept.is_empty() || kept.last() < newest {

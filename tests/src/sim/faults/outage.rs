@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 use proto_types::LogTime;
 use storage_testing::disk::CrashLoss;
 
+use crate::sim::admin::SimAdminRequest;
 use crate::sim::host::BEGIN_MS;
 use crate::sim::net::HostId;
-use crate::sim::operator::SimAdminRequest;
 use crate::sim::world::SimWorld;
-use crate::sim::{run_for, wait_for_operator, wait_until};
+use crate::sim::{run_for, wait_for_admin, wait_until};
 
 const HOUR_MS: u64 = 3_600_000;
 /// Largest accepted error of a commit time. It covers the delay of the acknowledgement.
@@ -20,7 +20,7 @@ const ERROR_MS: u64 = 60_000;
 pub fn stop_all_coordinators(world: &mut SimWorld) {
     // The faults may have left log time wrong.
     world.admin_queue.submit(SimAdminRequest::ConfirmTime);
-    wait_for_operator(world, "the time was not confirmed in time");
+    wait_for_admin(world, "the time was not confirmed in time");
     // The total length of the outages, from each simulated time on.
     let mut skipped = BTreeMap::new();
     let mut total_ms = 0;
@@ -36,7 +36,7 @@ pub fn stop_all_coordinators(world: &mut SimWorld) {
         check_commit_times(world, &skipped);
     }
     world.admin_queue.submit(SimAdminRequest::ConfirmTime);
-    wait_for_operator(world, "the time was not confirmed after an outage");
+    wait_for_admin(world, "the time was not confirmed after an outage");
     run_for(world, 5000);
     check_commit_times(world, &skipped);
 }
@@ -65,22 +65,22 @@ fn restart_later(world: &mut SimWorld, total_ms: u64) {
 fn check_commit_times(world: &SimWorld, skipped: &BTreeMap<u64, u64>) {
     let Some(newest) = world.checks.newest() else { return };
     for cluster in newest.state.clusters() {
-        for (sequence, acknowledged) in world.oracle.points(&cluster.name) {
-            let point = newest.state.point(&cluster.id, proto_types::Sequence::new(sequence));
-            let Some((point, (ended, total_ms))) =
-                point.zip(skipped.range(..=acknowledged.at).next_back())
+        for (sequence, acknowledged) in world.oracle.backups(&cluster.name) {
+            let backup = newest.state.backup(&cluster.id, proto_types::Sequence::new(sequence));
+            let Some((backup, (ended, total_ms))) =
+                backup.zip(skipped.range(..=acknowledged.at).next_back())
             else {
                 continue;
             };
             let true_ms = BEGIN_MS + acknowledged.at + total_ms;
             let during = LogTime::from_millis(BEGIN_MS + ended + total_ms - HOUR_MS / 2);
-            let selected = newest.state.point_at(&cluster.id, during);
-            if point.committed.as_millis().abs_diff(true_ms) > ERROR_MS
-                || selected.is_some_and(|selected| selected.sequence >= point.sequence)
+            let selected = newest.state.backup_at(&cluster.id, during);
+            if backup.committed.as_millis().abs_diff(true_ms) > ERROR_MS
+                || selected.is_some_and(|selected| selected.sequence >= backup.sequence)
             {
                 world.oracle.fail(format!(
                     "invariant_t1: {}@{sequence} was made at {true_ms}, but is dated {:?}",
-                    cluster.name, point.committed
+                    cluster.name, backup.committed
                 ));
             }
         }

@@ -11,9 +11,9 @@ use coordinator_core::State;
 use proto_types::{BundleId, NodeId};
 use storage_testing::disk::{CrashLoss, SimDisk};
 
+use crate::sim::admin::SimAdminRequest;
 use crate::sim::checks::bundle_path;
 use crate::sim::net::HostId;
-use crate::sim::operator::SimAdminRequest;
 use crate::sim::world::SimWorld;
 use crate::sim::{run_for, wait_until};
 
@@ -200,8 +200,8 @@ fn mark(world: &mut SimWorld, marker: &'static str, nodes: &[HostId]) {
 /// Returns the bundle files of the newest backups that each of `nodes` has on disk.
 fn newest_bundles(world: &SimWorld, nodes: &[HostId]) -> Vec<(HostId, BundleId)> {
     let Some(newest) = world.checks.newest() else { return Vec::new() };
-    let points = newest.state.clusters().filter_map(|it| newest.state.newest_point(&it.id));
-    let bundles = points.flat_map(|point| point.needs.iter().copied());
+    let backups = newest.state.clusters().filter_map(|it| newest.state.newest_backup(&it.id));
+    let bundles = backups.flat_map(|backup| backup.needs.iter().copied());
     let on_disks =
         bundles.filter(|id| newest.state.bundle(id).is_some_and(|it| it.object.is_none()));
     on_disks

@@ -9,7 +9,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use coordinator_core::{BundleLocation, CatalogMerge, FindingScope, PointRow, State, codec};
+use coordinator_core::{BackupRow, BundleLocation, CatalogMerge, FindingScope, State, codec};
 use proto::env::Env;
 use proto::fleet_client::FleetClient;
 use proto::v1::catalog_client::CatalogClient;
@@ -19,19 +19,19 @@ use proto_types::{Code, Level, NodeId, Sha256};
 
 use super::old_fleet::ReplacementStep;
 use super::rollback::{start, stop};
+use crate::sim::admin::{SimAdmin, SimAdminRequest};
 use crate::sim::checks::SimAppliedState;
-use crate::sim::checks::oracle::AcknowledgedPoint;
+use crate::sim::checks::oracle::AcknowledgedBackup;
 use crate::sim::net::HostId;
 use crate::sim::objects::FaultyObjectStore;
-use crate::sim::operator::{SimAdmin, SimAdminRequest};
 use crate::sim::world::SimWorld;
-use crate::sim::{run_for, wait_for_operator, wait_until};
+use crate::sim::{run_for, wait_for_admin, wait_until};
 
 /// Long enough for the leader to prune backups and delete their objects.
 const DELETION_MS: u64 = 8_000;
 
 /// A backup with its cluster's name, and the number under which it was acknowledged.
-pub type Backup = (String, u64, AcknowledgedPoint);
+pub type Backup = (String, u64, AcknowledgedBackup);
 
 /// The admin's tasks after a disaster. A failure is a violation.
 #[derive(Clone)]
@@ -87,7 +87,7 @@ async fn newest(client: &FleetClient, cluster: &str) -> Result<Option<u64>, ApiE
         let request = request.clone();
         async move { CatalogClient::new(channel).get_point(request).await }
     });
-    Ok(answer.await?.point.map(|point| point.sequence))
+    Ok(answer.await?.point.map(|backup| backup.sequence))
 }
 
 /// Sends a state as `strongroom snapshot restore` does. Its bundles are in the bucket.
@@ -140,7 +140,7 @@ pub fn restore_all(world: &mut SimWorld) {
     }
     // Cloned agents exit, so that one agent per cluster is left.
     run_for(world, 4_000);
-    wait_for_operator(world, "the admin did not finish in time");
+    wait_for_admin(world, "the admin did not finish in time");
     for agent in &mut world.agents {
         agent.host.kill(true);
         agent.starts_at = None;
@@ -158,7 +158,7 @@ pub fn restore_all(world: &mut SimWorld) {
     stop(world, &all);
     world.trace.note("every coordinator is restored from its image");
     world.checks.allow_fork(&[]);
-    world.oracle.forget_points();
+    world.oracle.forget_backups();
     for (member, image) in world.members.values_mut().zip(images) {
         member.disk = image;
     }
@@ -212,7 +212,7 @@ fn recover(world: &mut SimWorld, objects: &FaultyObjectStore, backups: &[Backup]
     run_step(world, RecoveryStep::Restore(Box::new(state.clone())));
     let mut newest: BTreeMap<&str, u64> = BTreeMap::new();
     for backup @ (cluster, original, expected) in backups {
-        let sequence = find(&state, backup).map_or(0, |point| point.sequence.get());
+        let sequence = find(&state, backup).map_or(0, |backup| backup.sequence.get());
         if newest.insert(cluster, sequence).unwrap_or(0) >= sequence {
             world.oracle.fail(format!("{cluster}@{original} is missing or out of order"));
         }
@@ -248,8 +248,8 @@ fn back_up(world: &mut SimWorld, count: usize) -> Vec<Backup> {
     let (agents, begun) = (agents(world), world.now);
     agents.values().for_each(|at| world.agents[*at].starts_at = Some(begun));
     let made = |world: &SimWorld, cluster: &String| -> Vec<Backup> {
-        let points = world.oracle.points(cluster).into_iter().filter(|(_, it)| it.at > begun);
-        points.map(|(sequence, point)| (cluster.clone(), sequence, point)).collect()
+        let backups = world.oracle.backups(cluster).into_iter().filter(|(_, it)| it.at > begun);
+        backups.map(|(sequence, backup)| (cluster.clone(), sequence, backup)).collect()
     };
     wait_until(world, "the agents did not back up in time", |world| {
         let mut are_done = true;
@@ -273,7 +273,7 @@ fn compare_newest(world: &mut SimWorld, backups: &[Backup]) {
 
 pub(crate) fn run_step(world: &mut SimWorld, step: RecoveryStep) {
     world.admin_queue.submit(SimAdminRequest::Recovery(step));
-    wait_for_operator(world, "the admin did not finish in time");
+    wait_for_admin(world, "the admin did not finish in time");
 }
 
 fn require_finding(world: &mut SimWorld, kind: &str) {
@@ -293,9 +293,9 @@ fn applied(world: &SimWorld) -> Option<SimAppliedState> {
 
 /// Finds a backup under its current number. Unchanged backups of two histories can have the same
 /// manifest and number, so their time tells them apart.
-fn find<'a>(state: &'a State, (cluster, sequence, expected): &Backup) -> Option<&'a PointRow> {
-    state.points(&state.cluster_named(cluster)?.id).find(|point| {
-        (point.signed_sequence().get(), point.taken.as_millis()) == (*sequence, expected.taken_ms)
-            && point.manifest.as_bytes()[..] == expected.manifest[..]
+fn find<'a>(state: &'a State, (cluster, sequence, expected): &Backup) -> Option<&'a BackupRow> {
+    state.backups(&state.cluster_named(cluster)?.id).find(|backup| {
+        (backup.signed_sequence().get(), backup.taken.as_millis()) == (*sequence, expected.taken_ms)
+            && backup.manifest.as_bytes()[..] == expected.manifest[..]
     })
 }

@@ -125,14 +125,14 @@ fn save_command(fleet: &Fleet, asked: u64, out: &Path, limit: u64) -> std::proce
     let mut addresses = fleet.addresses();
     // The chosen node goes first. The others are used for retries.
     addresses.sort_by_key(|address| *address != fleet.address(asked));
-    let operator = fleet.operator(Role::Operator);
+    let operator = fleet.user(Role::Operator);
     let cli = Cli::for_fleet(&fleet.scratch("saver"), &addresses, operator.files());
     let (out, limit) = (out.display().to_string(), limit.to_string());
     cli.command(&["snapshot", "save", &out, "--include-bundles", "--limit", &limit])
 }
 
 async fn wait_for_new_leader(fleet: &Fleet, old: u64) {
-    let viewer = fleet.operator(Role::Viewer);
+    let viewer = fleet.user(Role::Viewer);
     let address = fleet.address(Fleet::others(old)[0]);
     until_true("another leads", async || {
         let request = v1::GetStatusRequest { stale: true, brief: false };
@@ -244,16 +244,16 @@ fn extract_canaries(
             continue;
         }
         let mut next = 1;
-        for point in file.state.points(id) {
-            if point.sequence != Sequence::new(next) {
+        for backup in file.state.backups(id) {
+            if backup.sequence != Sequence::new(next) {
                 found
                     .wrong
-                    .push(format!("point {next} of {id} is missing before {}", point.sequence));
+                    .push(format!("point {next} of {id} is missing before {}", backup.sequence));
             }
-            next = point.sequence.get() + 1;
-            if point.index.get() > file.summary.meta.index {
-                let index = point.index;
-                found.wrong.push(format!("point {} of {id} stands at {index}", point.sequence));
+            next = backup.sequence.get() + 1;
+            if backup.index.get() > file.summary.meta.index {
+                let index = backup.index;
+                found.wrong.push(format!("point {} of {id} stands at {index}", backup.sequence));
             }
         }
         found.heads.insert(*id, next - 1);

@@ -44,12 +44,12 @@ impl CanaryWriters {
     pub(super) async fn begin(&mut self, fleet: &Fleet, name: &str) {
         let mut cluster = RawCluster::register(fleet, name).await;
         let began = Instant::now();
-        let point = cluster.backup(&fleet.address(1), &[TestFileContent::file("a", b"a")]).await;
+        let backup = cluster.backup(&fleet.address(1), &[TestFileContent::file("a", b"a")]).await;
         self.record(Canary {
             cluster: cluster.id,
-            sequence: point.sequence,
+            sequence: backup.sequence,
             begun: began,
-            acknowledged: Some((Instant::now(), point.log_index)),
+            acknowledged: Some((Instant::now(), backup.log_index)),
         });
         let tls = cluster.party.files().load().expect("a test's certificate can be read");
         let client = FleetClient::new(Env::system(), fleet.addresses(), &tls, POLICY)
@@ -108,17 +108,17 @@ async fn write(cluster: &mut RawCluster, client: &FleetClient, written: &Mutex<V
         async move { BackupClient::new(channel).commit_point(request).await }
     });
     // Outages are short and this is the cluster's only writer, so any error is a bug.
-    let point = answer.await.unwrap_or_else(|error| {
+    let backup = answer.await.unwrap_or_else(|error| {
         panic!("a canary of {} was refused: {}: {error}", cluster.name, error.code())
     });
-    let point = point.point.expect("a commit answers with the point");
-    lock(written)[at].acknowledged = Some((Instant::now(), point.log_index));
-    cluster.head = Some(point);
+    let backup = backup.point.expect("a commit answers with the point");
+    lock(written)[at].acknowledged = Some((Instant::now(), backup.log_index));
+    cluster.head = Some(backup);
 }
 
 /// Reports acknowledged writes that the coordinators have lost, or store at a different log index.
 pub(super) async fn find_lost_writes(fleet: &Fleet, canaries: &[Canary]) -> Vec<String> {
-    let viewer = fleet.operator(Role::Viewer);
+    let viewer = fleet.user(Role::Viewer);
     let mut wrong = Vec::new();
     let mut last: Vec<&Canary> = Vec::new();
     for canary in canaries {
@@ -144,7 +144,7 @@ pub(super) async fn find_lost_writes(fleet: &Fleet, canaries: &[Canary]) -> Vec<
         };
         let mut catalog = viewer.catalog(&fleet.address(fleet.running()[0]));
         let newest = catalog.get_point(request).await.answer().ok().and_then(|answer| answer.point);
-        let newest = newest.map(|point| (point.sequence, point.log_index));
+        let newest = newest.map(|backup| (backup.sequence, backup.log_index));
         let expected = canary.acknowledged.map(|(_, index)| (canary.sequence, index));
         if newest != expected {
             wrong.push(format!("{name}: acknowledged as {expected:?}, the fleet has {newest:?}"));

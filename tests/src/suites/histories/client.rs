@@ -157,7 +157,7 @@ impl HistoryClient {
         kind: HistoryCallKind,
         begun: u64,
         epoch: u64,
-        point: &v1::Point,
+        backup: &v1::Point,
     ) -> HistoryCall {
         HistoryCall {
             cluster: self.register.raw.name.clone(),
@@ -167,9 +167,9 @@ impl HistoryClient {
             kind,
             answer: HistoryCallOutcome::Done,
             epoch,
-            sequence: point.sequence,
-            manifest: hex::encode(&point.manifest_id),
-            mark: point.taken_ms,
+            sequence: backup.sequence,
+            manifest: hex::encode(&backup.manifest_id),
+            mark: backup.taken_ms,
             parent: String::new(),
         }
     }
@@ -186,11 +186,11 @@ impl HistoryClient {
         let answer = with_timeout(catalog.get_point(request)).await;
         // An unanswered read observed nothing and changed nothing, so it is not recorded.
         let Some(answer) = self.accept("a read", answer) else { return false };
-        let point = answer.point.expect("a read answers with the point");
+        let backup = answer.point.expect("a read answers with the point");
         let epoch = answer.cluster.expect("and with the cluster").epoch;
-        self.history.record(self.completed_call(HistoryCallKind::Read, begun, epoch, &point));
+        self.history.record(self.completed_call(HistoryCallKind::Read, begun, epoch, &backup));
         self.register.epoch.fetch_max(epoch, Ordering::Relaxed);
-        self.head = point;
+        self.head = backup;
         true
     }
 

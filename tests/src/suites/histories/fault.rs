@@ -147,7 +147,7 @@ impl HistoryFaultInjector {
 
 /// Returns the leader that any two nodes agree on. The third node may have missed the election.
 async fn leader(fleet: &Fleet) -> u64 {
-    let viewer: TestPrincipal = fleet.operator(Role::Viewer);
+    let viewer: TestPrincipal = fleet.user(Role::Viewer);
     until("two nodes agree on a leader", async || {
         let mut leaders = Vec::new();
         for id in NODES {

@@ -10,12 +10,12 @@ use bytes::Bytes;
 use proto::fleet_client::{FleetClient, RetryPolicy};
 use proto::v1;
 use proto_types::env::{Clock, SystemClock};
-use proto_types::{BundleId, Epoch, FleetId, PointStatement, Sequence};
+use proto_types::{BackupStatement, BundleId, Epoch, FleetId, Sequence};
 use tonic::transport::Channel;
 
 use crate::fleet::Fleet;
 use crate::protocol::raw_cluster::RawCluster;
-use crate::protocol::test_bundles::{ParentBundles, PointFiles, TestFileContent};
+use crate::protocol::test_bundles::{BackupFiles, ParentBundles, TestFileContent};
 
 /// Longer than a healthy fleet takes to respond, but shorter than an election.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_millis(400);
@@ -87,8 +87,13 @@ impl ClusterRegister {
                 created: taken,
             };
             let contents = [TestFileContent::file("a", &taken_ms.to_be_bytes())];
-            let files =
-                PointFiles::encrypt(&self.raw.keyring, identity, parent, &contents, &self.recovery);
+            let files = BackupFiles::encrypt(
+                &self.raw.keyring,
+                identity,
+                parent,
+                &contents,
+                &self.recovery,
+            );
             let all = files.all();
             v1::commit_point_request::Content::Changed(v1::ChangedPoint {
                 added: all.iter().map(|encrypted| encrypted.id_bytes()).collect(),
@@ -99,7 +104,7 @@ impl ClusterRegister {
                 carried: all.iter().map(|encrypted| Bytes::from(encrypted.file.clone())).collect(),
             })
         } else {
-            let statement = PointStatement {
+            let statement = BackupStatement {
                 fleet: self.fleet,
                 cluster: self.raw.id,
                 lineage: 0,

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use agent::backup::saved_access_log;
 use agent::state_dir::StateDir;
+use backup::keys::pin_store::KnownHeads;
 use bundle::{PersonalKeyFile, RecoveryPublicFile, RecoverySecret, RecoveryShare};
-use point::keys::pin_store::KnownHeads;
 use proto_types::ClusterId;
 use proto_types::env::SystemRandom;
 

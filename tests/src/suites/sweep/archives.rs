@@ -4,12 +4,12 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use backup::export::ExportBackupStore;
+use backup::inspect::verify_without_key;
+use backup::keys::pin_store::KnownHeads;
+use backup::progress::NoProgress;
+use backup::store::{BackupStore, SharedStore};
 use coordinator::snapshot_file::inspect;
-use point::export::ExportPointStore;
-use point::inspect::verify_without_key;
-use point::keys::pin_store::KnownHeads;
-use point::point_store::{PointStore, SharedStore};
-use point::progress::NoProgress;
 use proto::env::Env;
 
 use super::{CorruptionOutcome, SweepRow, SweepTarget, content};
@@ -19,7 +19,7 @@ use super::{CorruptionOutcome, SweepRow, SweepTarget, content};
 pub async fn sweep_export(path: &Path, scratch: &Path, step: usize) -> SweepRow {
     let env = Env::system();
     let bytes = std::fs::read(path).expect("an export");
-    let whole = ExportPointStore::open(path, &env).await.expect("it is whole").point().clone();
+    let whole = ExportBackupStore::open(path, &env).await.expect("it is whole").backup().clone();
     let to = scratch.join("changed.srx");
     let mut row = SweepRow::new("export");
     row.files = 1;
@@ -30,9 +30,9 @@ pub async fn sweep_export(path: &Path, scratch: &Path, step: usize) -> SweepRow 
             None => CorruptionOutcome::Refused,
             Some(bytes) => {
                 std::fs::write(&to, bytes).expect("a file can be made");
-                match ExportPointStore::open(&to, &env).await {
+                match ExportBackupStore::open(&to, &env).await {
                     Err(_) => CorruptionOutcome::Refused,
-                    Ok(store) if *store.point() != whole => {
+                    Ok(store) if *store.backup() != whole => {
                         CorruptionOutcome::Unnoticed("another point".to_owned())
                     }
                     Ok(store) => {

@@ -92,7 +92,7 @@ pub async fn sweep_stopped(fleet: &mut Fleet, id: u64) -> Vec<SweepRow> {
 /// Starts a node with a damaged directory and classifies the outcome.
 async fn start(fleet: &mut Fleet, id: u64) -> CorruptionOutcome {
     fleet.node_mut(id).start();
-    let viewer = fleet.operator(Role::Viewer);
+    let viewer = fleet.user(Role::Viewer);
     let address = fleet.address(id);
     let refused = until(&format!("node {id} serves or refuses"), async || {
         if let Some(status) = fleet.node_mut(id).exit_status() {
@@ -112,7 +112,7 @@ async fn start(fleet: &mut Fleet, id: u64) -> CorruptionOutcome {
         return CorruptionOutcome::Refused;
     }
     fleet.caught_up(id).await;
-    scrub(&fleet.operator(Role::Operator), &address).await.expect("a scrub");
+    scrub(&fleet.user(Role::Operator), &address).await.expect("a scrub");
     until_true(&format!("node {id} holds all"), async || {
         let status = fleet.status(id).await;
         status.nodes.iter().any(|node| node.node_id == id && node.missing_bundles == 0)
@@ -148,7 +148,7 @@ pub async fn sweep_bundles(fleet: &Fleet, id: u64, rounds: usize) -> SweepRow {
         })
         .collect();
     row.files = files.len() as u64;
-    let operator = fleet.operator(Role::Operator);
+    let operator = fleet.user(Role::Operator);
     for round in 0..rounds {
         let mut injected: Vec<(String, &Path)> = Vec::new();
         for (number, (path, bytes)) in files.iter().enumerate() {

@@ -2,13 +2,13 @@
 
 use std::path::PathBuf;
 
+use backup::text::escape::plain;
 use clap::Args;
 use client::Result;
 use client::backup::formats::neuvector::diff::{
     ExportDiffView, FieldChangeView, KeyChangeView, diff_exports,
 };
 use neuvector_format::endpoint;
-use point::text::escape::plain;
 
 use super::KeyArgs;
 use crate::context::Context;

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use backup::text::escape::plain;
 use clap::Args;
 use client::backup::formats::neuvector::{key_filter, warn_if_incomplete};
 use client::{Error, Result};
@@ -9,7 +10,6 @@ use neuvector_format::{
     EncryptedField, Export, FieldDecryptError, FieldDecryptor, endpoint, ordered_keys,
     summarize_key,
 };
-use point::text::escape::plain;
 use proto_types::Code;
 use serde::Serialize;
 use serde_json::Value;

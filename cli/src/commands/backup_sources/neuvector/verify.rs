@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use backup::text::escape::{self, plain};
 use clap::Args;
 use client::Result;
 use client::backup::formats::neuvector::require_intact;
 use neuvector_format::{
     ADVISORY, Export, ExportStatus, ExportValidation, FieldDecryptError, endpoint,
 };
-use point::text::escape::{self, plain};
 use proto_types::count;
 use serde::Serialize;
 

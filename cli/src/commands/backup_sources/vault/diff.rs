@@ -2,10 +2,10 @@
 
 use std::path::PathBuf;
 
+use backup::text::escape::plain;
 use clap::Args;
 use client::Result;
 use client::backup::formats::vault::{self, VaultDiffView, VaultPathChange};
-use point::text::escape::plain;
 use vault_format::vault::FieldChange;
 
 use super::get::format_value;

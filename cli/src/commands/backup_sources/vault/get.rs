@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use backup::text::escape::plain;
 use clap::Args;
 use client::backup::formats::archive::{flaw_to_error, is_within};
 use client::backup::formats::vault::not_found_error;
 use client::{Error, Result, datetime};
-use point::text::escape::plain;
 use proto_types::{Code, LogTime};
 use serde_json::value::RawValue;
 use vault_format::vault::{ConfigItem, KvSecret, KvSecretVersion, KvVersionState};

@@ -3,10 +3,10 @@
 use std::io::{ErrorKind, IsTerminal};
 use std::path::{Path, PathBuf};
 
+use backup::text::escape;
 use clap::Args;
 use client::backup::formats::archive::{self, flaw_to_error};
 use client::{Error, Result};
-use point::text::escape;
 use proto_types::Code;
 use source_vault::read_keys;
 use vault_format::vault::{

@@ -3,10 +3,10 @@
 
 use std::path::PathBuf;
 
+use backup::text::escape::plain;
 use clap::Args;
 use client::backup::formats::archive::flaw_to_error;
 use client::{Error, Result};
-use point::text::escape::plain;
 use proto_types::{Code, count};
 use serde::Serialize;
 use vault_format::vault::{DecryptedVault, UnsealKeySet, VaultSealConfig};
@@ -32,7 +32,8 @@ struct VaultVerifyView<'a> {
     seal: &'a VaultSealConfig,
     generation: &'a str,
     /// `proved` or `unproved`.
-    proof: &'static str,
+    #[serde(rename = "proof")]
+    completeness: &'static str,
     /// The reason why verification is incomplete.
     #[serde(skip_serializing_if = "Option::is_none")]
     reason: Option<String>,
@@ -100,7 +101,7 @@ pub(super) fn run(VerifyArgs { file, keys }: &VerifyArgs, context: &Context) -> 
         archive: ArchiveView::of(file, snapshot),
         seal: &outline.seal,
         generation: &outline.generation,
-        proof: if reason.is_none() { "proved" } else { "unproved" },
+        completeness: if reason.is_none() { "proved" } else { "unproved" },
         reason,
         opened: opened.as_ref().map(|opened| DecryptedVaultView::of(opened, &given)),
     };

@@ -4,12 +4,12 @@
 use std::io::{BufRead, Read};
 use std::path::PathBuf;
 
+use backup::text::escape::plain;
 use clap::Args;
 use client::server::coordinator_files::parse_reachable_address;
 use client::server::quorum_recovery::{RecoveredView, RecoveryPrompt, force_single};
 use client::server::relocation::announce_address;
 use client::{Error, Result};
-use point::text::escape::plain;
 use proto_types::Code;
 
 use crate::context::Context;

@@ -1,9 +1,9 @@
 //! `strongroom fleet authority`: rotates the CA without downtime. The previous root signs its
 //! successor, and both are trusted until the previous CA is retired.
 
+use backup::text::escape::plain;
 use clap::{Args, Subcommand};
 use client::Result;
-use point::text::escape::plain;
 
 use crate::commands::flags::key_args::RecoveryArgs;
 use crate::context::Context;

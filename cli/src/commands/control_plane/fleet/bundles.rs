@@ -1,10 +1,10 @@
 //! `strongroom fleet bundles`: shows where bundles (the encrypted files of backups) are stored, and
 //! moves them between the coordinators' disks and the bucket.
 
+use backup::text::escape;
 use clap::{Args, Subcommand, ValueEnum};
 use client::fleet::BundleLocationView;
 use client::{Error, Result};
-use point::text::escape;
 use proto::v1;
 use proto_types::ByteCount;
 

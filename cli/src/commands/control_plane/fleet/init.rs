@@ -2,11 +2,11 @@
 
 use std::path::PathBuf;
 
+use backup::text::escape;
 use clap::Args;
 use client::server::coordinator_files::CONFIG;
 use client::server::init::{FleetInitView, InitOptions, find_initialized, initialize_fleet};
 use client::{Error, Result};
-use point::text::escape;
 
 use crate::commands::control_plane::coordinator::{self, RunArgs};
 use crate::context::Context;
@@ -98,12 +98,13 @@ pub struct InitArgs {
     /// Name of the first user, who gets the admin role [default: admin; with --from-snapshot,
     /// strongroom picks an unused name such as admin-2]
     #[arg(
+        id = "operator",
         long = "admin",
         alias = "operator",
         value_name = "NAME",
         env = "STRONGROOM_INIT_OPERATOR"
     )]
-    pub operator: Option<String>,
+    pub user: Option<String>,
     /// Initialize the fleet if needed, then run the coordinator. Intended for
     /// containers
     #[arg(long, env = "STRONGROOM_INIT_RUN")]
@@ -125,14 +126,14 @@ pub(super) async fn run(arguments: InitArgs, context: &Context) -> Result<()> {
         tracing::info!(event = "founded", already = true, node, %fleet, "fleet is already initialized");
     } else {
         let view = initialize(arguments, context).await?;
-        let (node, fleet, operator_dir) =
+        let (node, fleet, user_dir) =
             (view.node_id, view.fleet_id, escape::path(&view.operator_dir));
         tracing::info!(
             event = "founded",
             already = false,
             node,
             fleet,
-            operator_dir,
+            operator_dir = user_dir,
             "fleet initialized"
         );
     }
@@ -185,7 +186,7 @@ async fn initialize(arguments: InitArgs, context: &Context) -> Result<FleetInitV
         metrics_listen: arguments.metrics_listen,
         data_dir: arguments.data_dir,
         node_name: arguments.node_name,
-        operator: arguments.operator,
+        operator: arguments.user,
     };
     let load_key = || {
         shares.load_key(key.as_deref(), &context.session)?.ok_or_else(|| {

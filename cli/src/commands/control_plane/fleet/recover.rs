@@ -3,6 +3,8 @@
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
+use backup::source::KubeConnection;
+use backup::text::escape::{self, plain};
 use clap::Args;
 use client::connection::bucket_history::advise;
 use client::connection::port_forward::PortForwardConfig;
@@ -16,8 +18,6 @@ use client::server::fleet_recovery::{
 };
 use client::{Error, Result, datetime, shell};
 use futures::TryFutureExt;
-use point::source::KubeConnection;
-use point::text::escape::{self, plain};
 use proto_types::Code;
 use serde::Serialize;
 

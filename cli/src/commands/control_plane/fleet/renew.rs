@@ -3,11 +3,11 @@
 
 use std::path::PathBuf;
 
+use backup::text::escape;
 use clap::Args;
 use client::server::offline_renewal;
 use client::{Error, Result};
 use coordinator::config::Config;
-use point::text::escape;
 use proto_types::Code;
 
 use crate::context::Context;
@@ -27,8 +27,8 @@ pub struct RenewArgs {
     #[command(flatten)]
     shares: ShareArgs,
     /// Also renew the user certificate in this directory
-    #[arg(long = "renew-user", alias = "operator", value_name = "DIR")]
-    pub operator: Option<PathBuf>,
+    #[arg(id = "operator", long = "renew-user", alias = "operator", value_name = "DIR")]
+    pub user_dir: Option<PathBuf>,
 }
 
 pub(super) fn run(arguments: &RenewArgs, context: &Context) -> Result<()> {
@@ -43,18 +43,18 @@ pub(super) fn run(arguments: &RenewArgs, context: &Context) -> Result<()> {
     })?;
     let recovery =
         arguments.shares.load_key(arguments.recovery_key.as_deref(), &context.session)?;
-    let operator = arguments.operator.as_deref();
+    let user_dir = arguments.user_dir.as_deref();
     let view = offline_renewal::renew(
         &config,
         files,
         recovery.as_ref(),
-        operator,
+        user_dir,
         &context.env,
         &context.screen,
     )?;
     context.screen.show(&view, |view| {
         let authority = if view.authority_renewed { "renewed, " } else { "" };
-        let operator = view.operator.as_ref().map(|name| format!("user         {name}\n"));
+        let user = view.operator.as_ref().map(|name| format!("user         {name}\n"));
         format!(
             "coordinator  {}, expires {}\n\
              CA           {authority}expires {}\n\
@@ -62,7 +62,7 @@ pub(super) fn run(arguments: &RenewArgs, context: &Context) -> Result<()> {
             view.node_id,
             view.certificate_ends,
             view.authority_ends,
-            operator.unwrap_or_default()
+            user.unwrap_or_default()
         )
     })
 }

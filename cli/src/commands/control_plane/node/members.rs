@@ -1,12 +1,12 @@
 //! Raft membership commands: list, add, promote, remove and move coordinators, and transfer
 //! leadership.
 
+use backup::text::escape::plain;
 use clap::Args;
 use client::fleet::nodes::MembershipChangeResultView;
 use client::fleet::status::{NodeView, StatusView, VoterChangeView};
 use client::server::coordinator_files::parse_reachable_address;
 use client::{Error, Result};
-use point::text::escape::plain;
 use proto_types::Code;
 use serde::Serialize;
 

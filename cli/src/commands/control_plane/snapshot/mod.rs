@@ -126,8 +126,8 @@ fn describe(view: &SnapshotView) -> String {
          audit    {audit}\n\
          bundles  {bundles}\n\
          {details}",
-        point::text::escape::path(&view.file),
-        point::text::escape::plain(&view.fleet),
+        backup::text::escape::path(&view.file),
+        backup::text::escape::plain(&view.fleet),
         view.fleet_id,
         view.log_time,
         ByteCount::new(view.state_bytes),

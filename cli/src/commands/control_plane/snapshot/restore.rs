@@ -74,8 +74,8 @@ fn describe(view: &SnapshotRestoreView) -> String {
          {}bundles  {} sent, {absent}\n\n\
          Agents resume automatically. Make sure that all coordinators of the old fleet are \
          shut down.\n",
-        point::text::escape::path(&view.file),
-        point::text::escape::plain(&view.fleet),
+        backup::text::escape::path(&view.file),
+        backup::text::escape::plain(&view.fleet),
         view.fleet_id,
         view.generation,
         count(view.clusters, "cluster"),

@@ -1,9 +1,9 @@
 //! `strongroom snapshot status`: shows the last successful scheduled snapshot of the coordinators'
 //! state, and any problems with the schedule.
 
+use backup::text::escape::plain;
 use client::server::snapshots::schedule::SnapshotsView;
 use client::{Result, datetime};
-use point::text::escape::plain;
 use proto_types::{ByteCount, LogTime};
 
 use crate::context::Context;

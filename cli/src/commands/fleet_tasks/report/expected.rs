@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
+use backup::text::escape;
 use client::{Error, Result};
-use point::text::escape;
 use proto::input_file::InputLimit;
 use proto_types::{Code, check_cluster_name};
 

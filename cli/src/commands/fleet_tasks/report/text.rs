@@ -1,9 +1,9 @@
 //! Renders the report as tables for a terminal.
 
+use backup::text::escape::plain;
 use client::fleet::report::{FleetReport, cells};
 use client::fleet::verdict::verdict_cell;
 use jiff::tz::TimeZone;
-use point::text::escape::plain;
 
 use crate::output::{TextTable, labeled_rows};
 

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use backup::text::escape::plain;
 use client::access::{AccessChangeView, AccessKeys};
 use client::name_list::first_names;
 use client::{Client, Result};
-use point::text::escape::plain;
 use proto_types::Code;
 use serde::Serialize;
 

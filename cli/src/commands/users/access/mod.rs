@@ -5,6 +5,7 @@ mod render;
 
 use std::time::Duration;
 
+use backup::text::escape::{self, plain};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args, Subcommand};
 use client::access::{
@@ -13,7 +14,6 @@ use client::access::{
 use client::files::recipients::Holder;
 use client::name_list::first_names;
 use client::{Client, Error, Result, datetime};
-use point::text::escape::{self, plain};
 use proto_types::Code;
 use serde_json::json;
 

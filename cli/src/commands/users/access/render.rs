@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use backup::text::escape::plain;
 use client::access::{
     AccessChangeView, AccessListView, AccessReviewView, GrantView, PendingCluster, SignersView,
 };
 use client::name_list::first_names;
-use point::text::escape::plain;
 
 use crate::context::Context;
 use crate::output::{self, TextTable, count, labeled_rows};

@@ -9,7 +9,7 @@ mod redirect;
 
 use std::sync::Arc;
 
-use point::text::escape::{self, plain};
+use backup::text::escape::{self, plain};
 use proto::authority::{PrivateKey, certificates_of, is_key_of, sso_nonce};
 use proto::fleet_client::{FleetClient, RetryPolicy, address_cache};
 use proto::identity::{Identity, Principal};
@@ -29,7 +29,7 @@ use crate::access::tokens::clusters::outdated_coordinator_error;
 use crate::access::tokens::issuer::EnrollTokenIssuer;
 use crate::access::tokens::profile::SsoProfile;
 use crate::connection::config;
-use crate::connection::operator_files::OperatorFiles;
+use crate::connection::user_files::UserFiles;
 use crate::datetime::format_millis;
 use crate::files::staging::StagingDir;
 use crate::{Config, Error, Result};
@@ -151,7 +151,7 @@ impl Login<'_> {
         } else if let Some((staging, verified)) = staging.zip(verified) {
             let (root, recovery) = (&verified.root, verified.recovery);
             staging.clear_except(&[])?;
-            OperatorFiles { coordinators, root, certificate: chain, key: &key.to_pem(), recovery }
+            UserFiles { coordinators, root, certificate: chain, key: &key.to_pem(), recovery }
                 .write(staging.path())?;
             Config::load(staging.path())?.tls.load()?;
             staging.finish()?;
@@ -159,7 +159,7 @@ impl Login<'_> {
 
         let config = Config::load(&self.directory)?;
         let user = config.user()?;
-        if let Some(Principal::Operator { name, .. }) = existing.map(|it| &it.identity.party)
+        if let Some(Principal::User { name, .. }) = existing.map(|it| &it.identity.party)
             && *name != user.name
         {
             self.session.observer().warn(&format!(

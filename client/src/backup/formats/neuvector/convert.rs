@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use backup::text::escape;
 use neuvector_format::{ADVISORY, Export, ExportValidation, VERSION_FILE};
-use point::text::escape;
 use proto_types::Code;
 use serde::Serialize;
 

@@ -5,10 +5,10 @@ pub mod diff;
 
 use std::path::{Path, PathBuf};
 
+use backup::text::escape::{self, plain};
 use neuvector_format::{
     Export, ExportStatus, ExportValidation, FieldDecryptError, FieldDecryptor, endpoint,
 };
-use point::text::escape::{self, plain};
 use proto_types::Code;
 use source_neuvector::{SavedExport, read_secret};
 

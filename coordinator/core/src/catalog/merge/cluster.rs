@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 use proto_types::{
-    BundleId, BundleKind, ClusterId, FleetId, PointStatement, Sequence, SignedHeader,
+    BackupStatement, BundleId, BundleKind, ClusterId, FleetId, Sequence, SignedHeader,
     SigningPublicKey,
 };
 
@@ -16,7 +16,7 @@ use crate::catalog::{CatalogRecord, RecordExtent};
 use crate::handlers::lineage;
 use crate::levels::{RECOVERY_LEVEL, RENUMBERING_LEVEL};
 use crate::model::{
-    BundleFacts, BundleRow, Cluster, ClusterHead, FindingScope, PointRow, PrincipalId,
+    BackupRow, BundleFacts, BundleRow, Cluster, ClusterHead, FindingScope, PrincipalId,
 };
 use crate::state::State;
 
@@ -35,7 +35,7 @@ pub(super) struct ClusterCatalog<'a> {
     /// Whether the newest record is more recent than the snapshot. Only then does it define the
     /// cluster's keys and findings.
     is_newer: bool,
-    points: BTreeMap<BackupIdentity, &'a PointRow>,
+    backups: BTreeMap<BackupIdentity, &'a BackupRow>,
     bundles: OrdMap<BundleId, Arc<BundleRow>>,
     headers: Option<&'a BTreeMap<BundleId, SignedHeader>>,
     /// Every signing key that the snapshot or a record has for the cluster.
@@ -59,7 +59,7 @@ impl<'a> ClusterCatalog<'a> {
                 > recency(snapshot, &cluster.id, merge.index);
         let mut signers = Vec::new();
         signers.extend(snapshot.cluster(&cluster.id).map(|known| known.signing_key));
-        let mut points: BTreeMap<BackupIdentity, &PointRow> = BTreeMap::new();
+        let mut backups: BTreeMap<BackupIdentity, &BackupRow> = BTreeMap::new();
         let mut bundles: OrdMap<BundleId, Arc<BundleRow>> = OrdMap::new();
         for CatalogRecord { name, state } in records {
             let former = state.lineage_of(&cluster.id).map_or(&[][..], |row| &row.former);
@@ -70,11 +70,11 @@ impl<'a> ClusterCatalog<'a> {
                     signers.push(*key);
                 }
             }
-            for point in state.points(&cluster.id) {
+            for backup in state.backups(&cluster.id) {
                 // An earlier recovery may have renumbered the backup, and numbers only increase.
-                let listed = points.entry(BackupIdentity::of(point)).or_insert(point);
-                if (point.sequence, point.parent) >= (listed.sequence, listed.parent) {
-                    *listed = point;
+                let listed = backups.entry(BackupIdentity::of(backup)).or_insert(backup);
+                if (backup.sequence, backup.parent) >= (listed.sequence, listed.parent) {
+                    *listed = backup;
                 }
             }
             for (id, row) in &state.bundles {
@@ -113,7 +113,7 @@ impl<'a> ClusterCatalog<'a> {
             is_forked,
             listed: &merge.listed,
             is_newer,
-            points,
+            backups,
             bundles,
             headers,
             signers,
@@ -138,14 +138,14 @@ impl<'a> ClusterCatalog<'a> {
     fn unlisted(&self, snapshot_head: Sequence) -> Vec<Sequence> {
         let full = self.records.iter().filter(|record| record.name.extent == RecordExtent::Full);
         let covered = full.map(|record| record.name.head).fold(snapshot_head, Ord::max);
-        let numbers: BTreeSet<Sequence> = self.points.values().map(|it| it.sequence).collect();
-        let parents: BTreeSet<Sequence> = self.points.values().map(|it| it.parent).collect();
+        let numbers: BTreeSet<Sequence> = self.backups.values().map(|it| it.sequence).collect();
+        let parents: BTreeSet<Sequence> = self.backups.values().map(|it| it.parent).collect();
         parents.difference(&numbers).copied().filter(|parent| *parent > covered).collect()
     }
 
     /// Whether a backup was pruned after its record was written. From [`RECOVERY_LEVEL`], a full record
     /// drops a backup before its objects are deleted (invariant B7), so a missing object proves nothing.
-    fn was_pruned(&self, point: &PointRow) -> bool {
+    fn was_pruned(&self, backup: &BackupRow) -> bool {
         let is_gone = |id: &BundleId| {
             self.bundles[id].object.is_none()
                 && !self.listed.contains(id)
@@ -155,63 +155,63 @@ impl<'a> ClusterCatalog<'a> {
         let mut lists = full.map(|record| &record.state).chain([self.snapshot]);
         let deletes_first = self.records.iter().any(|it| it.state.level < RECOVERY_LEVEL);
         // Later backups may still need the manifest as their base.
-        (deletes_first && is_gone(&point.manifest))
+        (deletes_first && is_gone(&backup.manifest))
             || ((deletes_first || self.is_forked)
-                && point.needs.iter().any(is_gone)
-                && lists.any(|list| history::has_pruned(list, point)))
+                && backup.needs.iter().any(is_gone)
+                && lists.any(|list| history::has_pruned(list, backup)))
     }
 
     /// Verifies a backup, and returns the keys that signed the parts that the snapshot lacks.
-    fn verify(&self, point: &PointRow) -> Option<Vec<SigningPublicKey>> {
+    fn verify(&self, backup: &BackupRow) -> Option<Vec<SigningPublicKey>> {
         let Some(headers) = self.headers else { return Some(Vec::new()) };
         let facts = |id: &BundleId| &self.bundles[id].facts;
-        let (manifest, wraps) = (facts(&point.manifest), facts(&point.wraps));
-        let key_bundle = facts(&point.key_bundle);
+        let (manifest, wraps) = (facts(&backup.manifest), facts(&backup.wraps));
+        let key_bundle = facts(&backup.key_bundle);
         let can_decrypt = |id: &BundleId| {
             !matches!(facts(id).kind, BundleKind::Config | BundleKind::Manifest)
                 || facts(id).dek_ids.iter().all(|dek| key_bundle.dek_ids.contains(dek))
         };
-        let is_consistent = (manifest.kind, manifest.base) == (BundleKind::Manifest, point.base)
+        let is_consistent = (manifest.kind, manifest.base) == (BundleKind::Manifest, backup.base)
             && key_bundle.kind == BundleKind::Key
-            && (wraps.kind, wraps.predecessor) == (BundleKind::Wraps, Some(point.key_bundle))
-            && point.needs.iter().all(|id| !self.invalid.contains(id) && can_decrypt(id));
+            && (wraps.kind, wraps.predecessor) == (BundleKind::Wraps, Some(backup.key_bundle))
+            && backup.needs.iter().all(|id| !self.invalid.contains(id) && can_decrypt(id));
         if !is_consistent {
             return None;
         }
-        let present = point.needs.iter().filter_map(|id| headers.get(id));
+        let present = backup.needs.iter().filter_map(|id| headers.get(id));
         let mut signers: Vec<_> = present.map(|signed| signed.header().signer).collect();
-        if let Some(signature) = &point.statement {
-            let statement = PointStatement {
+        if let Some(signature) = &backup.statement {
+            let statement = BackupStatement {
                 fleet: self.fleet,
-                cluster: point.cluster,
-                lineage: point.lineage,
-                sequence: point.signed_sequence(),
-                epoch: point.epoch,
-                taken: point.taken,
-                manifest: point.manifest,
-                key_bundle: point.key_bundle,
+                cluster: backup.cluster,
+                lineage: backup.lineage,
+                sequence: backup.signed_sequence(),
+                epoch: backup.epoch,
+                taken: backup.taken,
+                manifest: backup.manifest,
+                key_bundle: backup.key_bundle,
             };
             signers.push(*self.signers.iter().find(|key| statement.is_signed_by(key, signature))?);
             return Some(signers);
         }
         // A manifest is valid for one sequence number, so an old one cannot be replayed.
-        let is_own_manifest = match headers.get(&point.manifest).map(SignedHeader::header) {
+        let is_own_manifest = match headers.get(&backup.manifest).map(SignedHeader::header) {
             Some(header) => {
-                (header.sequence, header.lineage) == (point.signed_sequence(), point.lineage)
-                    && point.original_sequence.is_none_or(|_| header.created == point.taken)
+                (header.sequence, header.lineage) == (backup.signed_sequence(), backup.lineage)
+                    && backup.original_sequence.is_none_or(|_| header.created == backup.taken)
             }
-            None => self.snapshot.bundle(&point.manifest).is_none(),
+            None => self.snapshot.bundle(&backup.manifest).is_none(),
         };
         is_own_manifest.then_some(signers)
     }
 
     /// Whether an added backup may keep its status, given the keys that signed it.
-    fn is_approved(&self, point: &PointRow, signers: &[SigningPublicKey]) -> bool {
+    fn is_approved(&self, backup: &BackupRow, signers: &[SigningPublicKey]) -> bool {
         let Some(known) = self.snapshot.cluster(&self.cluster.id) else { return true };
         let has_current_key = signers.iter().all(|key| *key == known.signing_key);
         let Some(record) = self.fleet_record else { return has_current_key };
         let history = self.snapshot.lineage_of(&known.id);
-        record.lists_backup(point)
+        record.lists_backup(backup)
             || (has_current_key && history.is_none_or(|row| row.unapproved.is_none()))
     }
 
@@ -236,63 +236,66 @@ impl<'a> ClusterCatalog<'a> {
         };
         let snapshot_head = cluster.head.sequence;
         report.unlisted = self.unlisted(snapshot_head);
-        let ours = self.snapshot.points(&id).map(|point| (BackupIdentity::of(point), point));
-        let ours: BTreeMap<BackupIdentity, &PointRow> = ours.collect();
-        let head = self.newest.newest_point(&id).filter(|_| self.is_newer).map(BackupIdentity::of);
-        let mut points: Vec<PointRow> = Vec::new();
-        for (identity, point) in &ours {
-            let mut point = PointRow::clone(point);
-            if let Some(listed) = self.points.get(identity) {
-                self.update_backup(&mut point, listed, has_bundles);
+        let ours = self.snapshot.backups(&id).map(|backup| (BackupIdentity::of(backup), backup));
+        let ours: BTreeMap<BackupIdentity, &BackupRow> = ours.collect();
+        let head = self.newest.newest_backup(&id).filter(|_| self.is_newer).map(BackupIdentity::of);
+        let mut backups: Vec<BackupRow> = Vec::new();
+        for (identity, backup) in &ours {
+            let mut backup = BackupRow::clone(backup);
+            if let Some(listed) = self.backups.get(identity) {
+                self.update_backup(&mut backup, listed, has_bundles);
             }
-            points.push(point);
+            backups.push(backup);
         }
         let mut is_genuine = self.is_newer;
-        for (identity, point) in self.points.iter().filter(|(it, _)| !ours.contains_key(it)) {
+        for (identity, backup) in self.backups.iter().filter(|(it, _)| !ours.contains_key(it)) {
             // The newest backup is never pruned, so it is kept with its bundles marked absent.
             let is_head = head == Some(*identity);
-            if !self.is_forked && point.sequence <= snapshot_head {
+            if !self.is_forked && backup.sequence <= snapshot_head {
                 continue;
             }
-            if !is_head && self.was_pruned(point) {
-                report.pruned.push(PointRow::clone(point));
+            if !is_head && self.was_pruned(backup) {
+                report.pruned.push(BackupRow::clone(backup));
                 continue;
             }
-            let Some(signers) = self.verify(point) else {
-                report.rejected.push(point.sequence);
+            let Some(signers) = self.verify(backup) else {
+                report.rejected.push(backup.sequence);
                 is_genuine &= !is_head;
                 continue;
             };
-            let mut point = PointRow::clone(point);
-            if !self.is_approved(&point, &signers) {
-                point.proofs = lineage::unapproved_proofs(point.proofs);
+            let mut backup = BackupRow::clone(backup);
+            if !self.is_approved(&backup, &signers) {
+                backup.source_statuses =
+                    lineage::unapproved_source_statuses(backup.source_statuses);
             }
-            points.push(point);
+            backups.push(backup);
         }
         report.rejected.sort_unstable();
-        points.sort_by_key(|point| point.sequence);
-        report.is_forked = history::is_forked(ours.values().copied().chain(&points));
+        backups.sort_by_key(|backup| backup.sequence);
+        report.is_forked = history::is_forked(ours.values().copied().chain(&backups));
         if report.is_forked {
-            points = history::interleave(points, &id, self.sources());
+            backups = history::interleave(backups, &id, self.sources());
         }
-        self.use_best_wraps(&mut points, |point| ours.contains_key(&BackupIdentity::of(point)));
+        self.use_best_wraps(&mut backups, |backup| ours.contains_key(&BackupIdentity::of(backup)));
 
         // Count the new references before releasing the old ones, so that no bundle row is lost.
-        let replaced: Vec<_> =
-            ours.values().filter_map(|point| state.points.remove(&(id, point.sequence))).collect();
+        let replaced: Vec<_> = ours
+            .values()
+            .filter_map(|backup| state.backups.remove(&(id, backup.sequence)))
+            .collect();
         let rotations = self.snapshot.keys.former.len();
-        for point in points {
-            let (sequence, wraps) = (point.sequence, point.wraps);
-            let is_added = !ours.contains_key(&BackupIdentity::of(&point));
+        for backup in backups {
+            let (sequence, wraps) = (backup.sequence, backup.wraps);
+            let is_added = !ours.contains_key(&BackupIdentity::of(&backup));
             report.added.extend(is_added.then_some(sequence));
-            report.renumbered.extend(point.original_sequence.map(|original| (original, sequence)));
-            cluster.head = ClusterHead { sequence, manifest: Some(point.manifest) };
-            state.insert_point(point, &self.bundles);
+            report.renumbered.extend(backup.original_sequence.map(|original| (original, sequence)));
+            cluster.head = ClusterHead { sequence, manifest: Some(backup.manifest) };
+            state.insert_backup(backup, &self.bundles);
             report.has_retired_recovery_key |= is_added
                 && (state.bundles[&wraps].facts.recovery as usize) < rotations
                 && !self.snapshot.is_rotating();
         }
-        replaced.iter().for_each(|point| state.release_bundles_of(point));
+        replaced.iter().for_each(|backup| state.release_bundles_of(backup));
         for (bundle, row) in self.bundles.iter().filter(|(id, _)| !self.invalid.contains(id)) {
             if let Some(merged) = state.bundle_mut(bundle) {
                 merged.object = row.object.or(merged.object);
@@ -313,7 +316,7 @@ impl<'a> ClusterCatalog<'a> {
             // full backup instead.
             let agent = if self.is_newer { &self.cluster.agent } else { &cluster.agent };
             let is_older = agent.as_ref().is_none_or(|agent| agent.level < RENUMBERING_LEVEL);
-            let head = state.newest_point(&id).filter(|head| head.original_sequence.is_some());
+            let head = state.newest_backup(&id).filter(|head| head.original_sequence.is_some());
             if let Some(head) = head.filter(|_| is_older) {
                 cluster.lineage = cluster.lineage.max(head.lineage.saturating_add(1));
             }
@@ -343,35 +346,35 @@ impl<'a> ClusterCatalog<'a> {
 
     /// Updates a backup in the snapshot with its number from an earlier recovery, and with the
     /// wrapped keys from a later recovery key rotation.
-    fn update_backup(&self, point: &mut PointRow, listed: &PointRow, has_bundles: bool) {
-        if listed.sequence > point.sequence && listed.original_sequence.is_some() {
-            point.original_sequence = Some(point.signed_sequence());
-            (point.sequence, point.parent) = (listed.sequence, listed.parent);
+    fn update_backup(&self, backup: &mut BackupRow, listed: &BackupRow, has_bundles: bool) {
+        if listed.sequence > backup.sequence && listed.original_sequence.is_some() {
+            backup.original_sequence = Some(backup.signed_sequence());
+            (backup.sequence, backup.parent) = (listed.sequence, listed.parent);
         }
-        let generation = |wraps| self.wraps_generation(wraps, point.key_bundle);
+        let generation = |wraps| self.wraps_generation(wraps, backup.key_bundle);
         if !has_bundles
             && self.added_bundle(&listed.wraps).is_some()
-            && generation(&listed.wraps) >= generation(&point.wraps).or(Some(0))
+            && generation(&listed.wraps) >= generation(&backup.wraps).or(Some(0))
         {
-            replace_wraps(point, listed.wraps);
+            replace_wraps(backup, listed.wraps);
         }
     }
 
     /// Gives backups the best wrapped keys that any history has for their key bundle, because a
     /// rotation reaches only one history. Backups in the snapshot keep theirs unless they are lost.
-    fn use_best_wraps(&self, points: &mut [PointRow], is_ours: impl Fn(&PointRow) -> bool) {
+    fn use_best_wraps(&self, backups: &mut [BackupRow], is_ours: impl Fn(&BackupRow) -> bool) {
         let mut best: BTreeMap<BundleId, (u32, BundleId)> = BTreeMap::new();
-        for point in self.sources().flat_map(|source| source.points(&self.cluster.id)) {
-            if let Some(generation) = self.wraps_generation(&point.wraps, point.key_bundle) {
-                let entry = best.entry(point.key_bundle).or_insert((generation, point.wraps));
-                *entry = (*entry).max((generation, point.wraps));
+        for backup in self.sources().flat_map(|source| source.backups(&self.cluster.id)) {
+            if let Some(generation) = self.wraps_generation(&backup.wraps, backup.key_bundle) {
+                let entry = best.entry(backup.key_bundle).or_insert((generation, backup.wraps));
+                *entry = (*entry).max((generation, backup.wraps));
             }
         }
-        for point in points {
-            let Some((generation, wraps)) = best.get(&point.key_bundle) else { continue };
-            let own = self.wraps_generation(&point.wraps, point.key_bundle);
-            if own.is_none_or(|own| own < *generation && !is_ours(point)) {
-                replace_wraps(point, *wraps);
+        for backup in backups {
+            let Some((generation, wraps)) = best.get(&backup.key_bundle) else { continue };
+            let own = self.wraps_generation(&backup.wraps, backup.key_bundle);
+            if own.is_none_or(|own| own < *generation && !is_ours(backup)) {
+                replace_wraps(backup, *wraps);
             }
         }
     }
@@ -379,15 +382,17 @@ impl<'a> ClusterCatalog<'a> {
     /// Merges holds, findings, key rotation orders and the state of the agent's certificates.
     pub(super) fn merge_metadata(&self, state: &mut State) {
         let (id, newest) = (self.cluster.id, self.newest);
-        let numbers = state.points(&id).map(|point| (BackupIdentity::of(point), point.sequence));
+        let numbers =
+            state.backups(&id).map(|backup| (BackupIdentity::of(backup), backup.sequence));
         let numbers: BTreeMap<BackupIdentity, Sequence> = numbers.collect();
         // The current numbers of the backup that `source` calls `number`. A head record does not
         // list that backup, so it may be one of either history.
         let current = |source: &State, number: Sequence| -> Vec<Sequence> {
-            let own = source.point(&id, number);
+            let own = source.backup(&id, number);
             let others = self.sources().filter(|_| own.is_none());
-            let listed = others.filter_map(|other| other.point(&id, number)).chain(own);
-            let found = listed.filter_map(|point| numbers.get(&BackupIdentity::of(point)).copied());
+            let listed = others.filter_map(|other| other.backup(&id, number)).chain(own);
+            let found =
+                listed.filter_map(|backup| numbers.get(&BackupIdentity::of(backup)).copied());
             let found: Vec<Sequence> = found.collect();
             if found.is_empty() { vec![number] } else { found }
         };
@@ -420,7 +425,7 @@ impl<'a> ClusterCatalog<'a> {
             for (sequence, hold) in record.holds_of(&id) {
                 let key = (id, current(record, sequence)[0]);
                 let is_longer = state.holds.get(&key).is_none_or(|ours| ours.until < hold.until);
-                if is_longer && state.points.contains_key(&key) {
+                if is_longer && state.backups.contains_key(&key) {
                     state.holds.insert(key, hold.clone());
                 }
             }
@@ -447,9 +452,9 @@ impl<'a> ClusterCatalog<'a> {
     }
 }
 
-fn replace_wraps(point: &mut PointRow, wraps: BundleId) {
-    point.needs = point.needs.without(&point.wraps).update(wraps);
-    point.wraps = wraps;
+fn replace_wraps(backup: &mut BackupRow, wraps: BundleId) {
+    backup.needs = backup.needs.without(&backup.wraps).update(wraps);
+    backup.wraps = wraps;
 }
 
 /// Updates the rows of the snapshot that refer to a cluster's backups by number. Drills are signed,

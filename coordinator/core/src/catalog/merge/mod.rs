@@ -22,7 +22,7 @@ use self::cluster::ClusterCatalog;
 use super::fleet::FleetRecord;
 use super::{CatalogRecord, RecordExtent, RecordName, history};
 use crate::finding_kinds::CATALOG_AHEAD;
-use crate::model::{BundleRow, Cluster, ObjectRow, PointRow};
+use crate::model::{BackupRow, BundleRow, Cluster, ObjectRow};
 use crate::state::State;
 
 /// The size of each bundle object in a bucket, by bundle and generation.
@@ -42,7 +42,7 @@ pub struct RecoveredCluster {
     pub unlisted: Vec<Sequence>,
     /// Backups that were left out because their objects are gone, and retention may have deleted
     /// them. That happens only below feature level 9, or between two histories.
-    pub pruned: Vec<PointRow>,
+    pub pruned: Vec<BackupRow>,
     /// Whether the cluster enrolled after the snapshot.
     pub is_new: bool,
     /// The cluster's signing key, if the snapshot does not know it.
@@ -101,8 +101,8 @@ impl CatalogMerge {
             }
         }
         for (id, mut records) in by_cluster {
-            let listed = records.iter().flat_map(|record| record.state.points(&id));
-            if history::is_forked(listed.chain(merge.snapshot.points(&id))) {
+            let listed = records.iter().flat_map(|record| record.state.backups(&id));
+            if history::is_forked(listed.chain(merge.snapshot.backups(&id))) {
                 // Names order the records only within one history.
                 records.sort_by_key(|it| (recency(&it.state, &id, it.name.index), it.name));
                 merge.forked.insert(id);
@@ -231,7 +231,7 @@ fn recency(
     index: LogIndex,
 ) -> (Option<LogTime>, u32, LogIndex) {
     let generation = state.fleet().map_or(0, |fleet| fleet.generation);
-    (state.newest_point(cluster).map(history::order_time), generation, index)
+    (state.newest_backup(cluster).map(history::order_time), generation, index)
 }
 
 /// Renames the earlier of two clusters with the same name, which was deleted or lost in a rollback.

@@ -27,15 +27,16 @@ use super::convert::{FieldLocation, WireEntry, WireValue};
 use super::{DecodeError, STATE_MAGIC, STATE_VERSION, audit, decode_exact};
 use crate::levels::{MANAGEMENT_LEVEL, NOTIFICATIONS_LEVEL, RETENTION_LEVEL};
 use crate::model::{
-    AuditLog, BackupCoverage, BundleLocationState, ChangeDelay, Cluster, ForcedRecoveryRow, Hold,
-    NodeRow, ObjectRow, PointRow, ReadLease, RetentionState, SnapshotRow, TaskRun, UploadLease,
+    AuditLog, BackupCoverage, BackupRow, BundleLocationState, ChangeDelay, Cluster,
+    ForcedRecoveryRow, Hold, NodeRow, ObjectRow, ReadLease, RetentionState, SnapshotRow, TaskRun,
+    UploadLease,
 };
 use crate::state::State;
 use required_bundles::{RequiredBundlesDecoder, RequiredBundlesEncoder};
 use rows::{StateRow, WireEnd, WireRow};
 
 mod access;
-mod point;
+mod backup;
 mod required_bundles;
 mod rows;
 
@@ -54,8 +55,8 @@ pub fn write_state(state: &State, out: &mut dyn Write) -> std::io::Result<()> {
 
 /// Returns the number of backups in the first part. Most rows are backups, so half of them balances
 /// the two parts.
-fn first_points(state: &State) -> usize {
-    state.points.len() / 2
+fn first_backups(state: &State) -> usize {
+    state.backups.len() / 2
 }
 
 /// Writes the first part of the output of [`write_state`]. The two parts take about equally long
@@ -66,17 +67,17 @@ pub fn write_state_first(state: &State, out: &mut dyn Write) -> std::io::Result<
     writer.row(StateRow::Meta(rows::put_meta(state)))?;
     writer.values(StateRow::Cluster, state.clusters.values())?;
     writer.entries(StateRow::Bundle, &state.bundles)?;
-    writer.points(state, 0..first_points(state))?;
+    writer.backups(state, 0..first_backups(state))?;
     writer.flush()
 }
 
 /// Writes the part of the output of [`write_state`] that follows [`write_state_first`].
 pub fn write_state_rest(state: &State, out: &mut dyn Write) -> std::io::Result<()> {
     let mut writer = RowWriter::new(out);
-    let first = first_points(state);
+    let first = first_backups(state);
     // Count the rows of the first part, including the meta row.
     writer.rows = (1 + state.clusters.len() + state.bundles.len() + first) as u64;
-    writer.points(state, first..state.points.len())?;
+    writer.backups(state, first..state.backups.len())?;
     writer.entries(StateRow::Upload, &state.uploads)?;
     writer.entries(StateRow::Read, &state.reads)?;
     writer.entries(StateRow::Session, &state.sessions)?;
@@ -102,7 +103,7 @@ pub fn write_state_rest(state: &State, out: &mut dyn Write) -> std::io::Result<(
         writer.entries(StateRow::AuditPending, &state.audit.pending)?;
     }
     writer.entries(StateRow::Party, &state.principals)?;
-    writer.entries(StateRow::EnrolToken, &state.enrol_tokens)?;
+    writer.entries(StateRow::EnrollToken, &state.enroll_tokens)?;
     writer.entries(StateRow::Waiting, &state.enrollments)?;
     writer.values(StateRow::ChangeDelay, unless_default(&state.change_delay))?;
     writer.entries(StateRow::PendingChange, &state.pending_changes)?;
@@ -178,13 +179,13 @@ impl<'a> RowWriter<'a> {
         map.iter().try_for_each(|(key, value)| self.row(row(value.to_entry(key))))
     }
 
-    fn points(&mut self, state: &State, which: Range<usize>) -> std::io::Result<()> {
+    fn backups(&mut self, state: &State, which: Range<usize>) -> std::io::Result<()> {
         // Below this feature level, keep the format that older releases can read.
         let mut needs =
             (state.level >= RETENTION_LEVEL).then(|| RequiredBundlesEncoder::new(state));
-        for row in state.points.values().take(which.end).skip(which.start) {
+        for row in state.backups.values().take(which.end).skip(which.start) {
             let needs = needs.as_mut().map_or(&[][..], |needs| needs.bytes(&row.needs));
-            self.framed(|body, piece| point::encode(row, needs, body, piece))?;
+            self.framed(|body, piece| backup::encode(row, needs, body, piece))?;
         }
         Ok(())
     }
@@ -235,10 +236,14 @@ pub fn read_state(input: &mut dyn Read) -> Result<State, DecodeError> {
         match rows.next()? {
             DecodedStateRow::Row(StateRow::End(end)) => break end.rows,
             DecodedStateRow::Row(row) => add(&mut state, row, found == 0)?,
-            DecodedStateRow::Point(..) if found == 0 => return Err(contradiction(META_NOT_FIRST)),
-            DecodedStateRow::Point(point, bytes) => {
-                let point = needs.complete(&state, point, &bytes)?;
-                insert_unique(&mut state.points, (point.cluster, point.sequence), Arc::new(point))?;
+            DecodedStateRow::Backup(..) if found == 0 => return Err(contradiction(META_NOT_FIRST)),
+            DecodedStateRow::Backup(backup, bytes) => {
+                let backup = needs.complete(&state, backup, &bytes)?;
+                insert_unique(
+                    &mut state.backups,
+                    (backup.cluster, backup.sequence),
+                    Arc::new(backup),
+                )?;
             }
         }
         found += 1;
@@ -257,7 +262,7 @@ pub fn read_state(input: &mut dyn Read) -> Result<State, DecodeError> {
 enum DecodedStateRow<'a> {
     Row(StateRow),
     /// A backup whose `needs` set is not filled in yet, with the encoded form of that set.
-    Point(PointRow, Cow<'a, [u8]>),
+    Backup(BackupRow, Cow<'a, [u8]>),
 }
 
 struct RowReader<'a> {
@@ -275,14 +280,14 @@ impl RowReader<'_> {
         }
         self.bytes.resize(length as usize, 0);
         self.input.read_exact(&mut self.bytes).map_err(DecodeError::Read)?;
-        if let Some((point, needs)) = point::decode(&self.bytes) {
-            return Ok(DecodedStateRow::Point(point, needs.into()));
+        if let Some((backup, needs)) = backup::decode(&self.bytes) {
+            return Ok(DecodedStateRow::Backup(backup, needs.into()));
         }
         match decode_exact::<WireRow>(DATA_NAME, &self.bytes)?.row {
             None => Err(DecodeError::Unknown { what: DATA_NAME }),
-            Some(StateRow::Point(wire)) => {
-                let (needs, point) = PointRow::from_entry(ROW, wire)?;
-                Ok(DecodedStateRow::Point(point, needs.into()))
+            Some(StateRow::Backup(wire)) => {
+                let (needs, backup) = BackupRow::from_entry(ROW, wire)?;
+                Ok(DecodedStateRow::Backup(backup, needs.into()))
             }
             Some(row) => Ok(DecodedStateRow::Row(row)),
         }
@@ -303,7 +308,7 @@ fn add(state: &mut State, row: StateRow, is_first: bool) -> Result<(), DecodeErr
         StateRow::Upload(row) => {
             let (id, mut lease) = UploadLease::from_entry(ROW, row)?;
             if lease.parent.get() != 0 {
-                let parent = state.point(&lease.cluster, lease.parent);
+                let parent = state.backup(&lease.cluster, lease.parent);
                 let parent =
                     parent.ok_or_else(|| contradiction("an upload has no parent backup"))?;
                 lease.pinned = parent.needs.clone();
@@ -312,9 +317,9 @@ fn add(state: &mut State, row: StateRow, is_first: bool) -> Result<(), DecodeErr
         }
         StateRow::Read(row) => {
             let (id, mut lease) = ReadLease::from_entry(ROW, row)?;
-            let point = state.point(&lease.cluster, lease.sequence);
-            let point = point.ok_or_else(|| contradiction("a read lease has no backup"))?;
-            lease.pinned = point.needs.clone();
+            let backup = state.backup(&lease.cluster, lease.sequence);
+            let backup = backup.ok_or_else(|| contradiction("a read lease has no backup"))?;
+            lease.pinned = backup.needs.clone();
             insert_unique(&mut state.reads, id, lease)?;
         }
         StateRow::Session(row) => insert_row(&mut state.sessions, row)?,
@@ -401,7 +406,7 @@ fn add(state: &mut State, row: StateRow, is_first: bool) -> Result<(), DecodeErr
         StateRow::AuditEntry(bytes) => audit::add_entry(&mut state.audit, bytes)?,
         StateRow::AuditPending(row) => insert_row(&mut state.audit.pending, row)?,
         StateRow::Party(row) => insert_row(&mut state.principals, row)?,
-        StateRow::EnrolToken(row) => insert_row(&mut state.enrol_tokens, row)?,
+        StateRow::EnrollToken(row) => insert_row(&mut state.enroll_tokens, row)?,
         StateRow::Waiting(row) => insert_row(&mut state.enrollments, row)?,
         StateRow::ChangeDelay(row) => {
             if state.change_delay != ChangeDelay::default() {
@@ -422,7 +427,7 @@ fn add(state: &mut State, row: StateRow, is_first: bool) -> Result<(), DecodeErr
         StateRow::ReplacedWraps(row) => insert_row(&mut state.keys.replaced, row)?,
         StateRow::Hold(row) => {
             let ((cluster, sequence), hold) = Hold::from_entry(ROW, row)?;
-            if state.point(&cluster, sequence).is_none() {
+            if state.backup(&cluster, sequence).is_none() {
                 return Err(contradiction("a hold has no backup"));
             }
             insert_unique(&mut state.holds, (cluster, sequence), hold)?;
@@ -500,7 +505,7 @@ fn add(state: &mut State, row: StateRow, is_first: bool) -> Result<(), DecodeErr
         | StateRow::SsoUser(_)
         | StateRow::SsoTokensFrom(_) => access::add(state, row)?,
         // `read` handles these rows.
-        StateRow::Point(_) | StateRow::End(_) => {
+        StateRow::Backup(_) | StateRow::End(_) => {
             return Err(contradiction("unexpected row after the last row"));
         }
     }
@@ -532,7 +537,8 @@ fn insert_unique<K: Ord + Clone, V: Clone>(
 
 fn check_heads(state: &State) -> Result<(), DecodeError> {
     for cluster in state.clusters.values() {
-        let newest = state.newest_point(&cluster.id).map(|point| (point.sequence, point.manifest));
+        let newest =
+            state.newest_backup(&cluster.id).map(|backup| (backup.sequence, backup.manifest));
         let head = cluster.head.manifest.map(|manifest| (cluster.head.sequence, manifest));
         if newest != head {
             return Err(contradiction("a cluster's head is not its newest backup"));

@@ -13,7 +13,7 @@ use proto_types::BundleId;
 
 use super::contradiction;
 use crate::codec::DecodeError;
-use crate::model::PointRow;
+use crate::model::BackupRow;
 use crate::state::State;
 
 /// Encodes the required bundles of consecutive backups. Their sets are nearly identical, so each
@@ -69,14 +69,14 @@ impl RequiredBundlesDecoder {
     pub(super) fn complete(
         &mut self,
         state: &State,
-        mut point: PointRow,
+        mut backup: BackupRow,
         bytes: &[u8],
-    ) -> Result<PointRow, DecodeError> {
+    ) -> Result<BackupRow, DecodeError> {
         if state.level < crate::RETENTION_LEVEL {
             if !bytes.is_empty() {
                 return Err(contradiction("a standalone backup needs a higher feature level"));
             }
-            return from_parent(state, point);
+            return from_parent(state, backup);
         }
         if self.table.is_empty() {
             self.table = state.bundles.keys().map(|id| (*id, 0)).collect();
@@ -94,13 +94,13 @@ impl RequiredBundlesDecoder {
             bytes.clone_into(&mut self.bytes);
         }
         self.places.iter().for_each(|place| self.table[*place].1 += 1);
-        point.needs = self.last.clone();
-        check_role_bundles(point)
+        backup.needs = self.last.clone();
+        check_role_bundles(backup)
     }
 
     /// Verifies the bundles' reference counts, which determine when a bundle is deleted.
     pub(super) fn check_counts(&self, state: &State) -> Result<(), DecodeError> {
-        let counted = state.bundles.iter().map(|(id, row)| (*id, row.points));
+        let counted = state.bundles.iter().map(|(id, row)| (*id, row.backups));
         if state.level < crate::RETENTION_LEVEL || counted.eq(self.table.iter().copied()) {
             return Ok(());
         }
@@ -123,37 +123,37 @@ fn decode_indexes(mut bytes: &[u8], bundles: usize) -> Option<Vec<usize>> {
     Some(places)
 }
 
-const fn roles(point: &PointRow) -> [Option<BundleId>; 4] {
-    [Some(point.manifest), point.base, Some(point.key_bundle), Some(point.wraps)]
+const fn roles(backup: &BackupRow) -> [Option<BundleId>; 4] {
+    [Some(backup.manifest), backup.base, Some(backup.key_bundle), Some(backup.wraps)]
 }
 
-fn check_role_bundles(point: PointRow) -> Result<PointRow, DecodeError> {
-    if roles(&point).iter().flatten().all(|bundle| point.needs.contains(bundle)) {
-        return Ok(point);
+fn check_role_bundles(backup: BackupRow) -> Result<BackupRow, DecodeError> {
+    if roles(&backup).iter().flatten().all(|bundle| backup.needs.contains(bundle)) {
+        return Ok(backup);
     }
     Err(contradiction("a backup lacks its manifest, base manifest, key bundle or wrapped keys"))
 }
 
 /// Computes the required bundles from the parent's set and the backup's dropped and added bundles.
-fn from_parent(state: &State, mut point: PointRow) -> Result<PointRow, DecodeError> {
-    if point.parent.get() != 0 {
-        let parent = state.point(&point.cluster, point.parent);
+fn from_parent(state: &State, mut backup: BackupRow) -> Result<BackupRow, DecodeError> {
+    if backup.parent.get() != 0 {
+        let parent = state.backup(&backup.cluster, backup.parent);
         let parent = parent.ok_or_else(|| contradiction("a backup has no parent"))?;
-        point.needs = parent.needs.clone();
+        backup.needs = parent.needs.clone();
         // Fast path: most backups are unchanged.
-        if point.dropped.is_empty() && point.added.is_empty() && roles(&point) == roles(parent) {
-            return Ok(point);
+        if backup.dropped.is_empty() && backup.added.is_empty() && roles(&backup) == roles(parent) {
+            return Ok(backup);
         }
     }
-    for bundle in &point.dropped {
-        if point.needs.remove(bundle).is_none() {
+    for bundle in &backup.dropped {
+        if backup.needs.remove(bundle).is_none() {
             return Err(contradiction("a backup drops a bundle that its parent does not need"));
         }
     }
-    for bundle in &point.added {
-        if point.needs.insert(*bundle).is_some() || state.bundle(bundle).is_none() {
+    for bundle in &backup.added {
+        if backup.needs.insert(*bundle).is_some() || state.bundle(bundle).is_none() {
             return Err(contradiction("a backup adds a missing bundle"));
         }
     }
-    check_role_bundles(point)
+    check_role_bundles(backup)
 }

@@ -6,7 +6,7 @@ use imbl::OrdMap;
 use proto_types::{BundleId, LeaseId, Level, SessionId};
 
 use crate::codec::commands::{WireAgent, WireClockJump, WireFindingKey, WireLoss};
-use crate::codec::commit::WireProof;
+use crate::codec::commit::WireSourceStatus;
 use crate::codec::convert::{FieldLocation, WireEntry, WireValue};
 use crate::codec::keys::WireRecoveryKey;
 use crate::codec::outcome::WireOutcome;
@@ -14,9 +14,9 @@ use crate::codec::{
     DecodeError, access, audit, bucket, enrollment, keys, notifications, retention, sso, tasks,
 };
 use crate::model::{
-    BundleFacts, BundleRow, Cluster, ClusterHead, Finding, FindingKey, Fleet, ForcedRecoveryRow,
-    NodeRow, Outcome, PointRow, ReadLease, Session, SnapshotRestoreRow, TimeFreeze, UploadLease,
-    VoterChangeRow,
+    BackupRow, BundleFacts, BundleRow, Cluster, ClusterHead, Finding, FindingKey, Fleet,
+    ForcedRecoveryRow, NodeRow, Outcome, ReadLease, Session, SnapshotRestoreRow, TimeFreeze,
+    UploadLease, VoterChangeRow,
 };
 use crate::state::State;
 
@@ -26,7 +26,7 @@ wire_oneof! {
         Meta: message WireMeta = 1,
         Cluster: message WireCluster = 2,
         Bundle: message WireBundle = 3,
-        Point: message WirePoint = 4,
+        Backup: message WireBackup = 4,
         Upload: message WireUpload = 5,
         Read: message WireReadLease = 6,
         Session: message WireSession = 7,
@@ -55,7 +55,7 @@ wire_oneof! {
         AuditEntry: bytes Vec<u8> = 41,
         AuditPending: message audit::WirePendingRefusals = 42,
         Party: message enrollment::WirePrincipalRow = 43,
-        EnrolToken: message enrollment::WireEnrollToken = 44,
+        EnrollToken: message enrollment::WireEnrollToken = 44,
         Waiting: message enrollment::WirePendingEnrollment = 45,
         PendingChange: message retention::WirePendingRow = 46,
         ChangeDelay: message retention::WireDelay = 47,
@@ -124,7 +124,7 @@ wire_messages! {
     message WireBundle for BundleId => BundleRow as "bundle row" {
         #[key] bytes id = 1;
         repeated<uint64> holders = 8;
-        uint64 points = 9;
+        uint64 backups = 9;
         uint64 object = 10;
         bool in_log = 64;
         bool read_fails = 65;
@@ -140,7 +140,7 @@ wire_messages! {
     }
 
     // The "key" is the encoded form of `needs`. See `required_bundles.rs`.
-    message WirePoint for Vec<u8> => PointRow as "backup row" {
+    message WireBackup for Vec<u8> => BackupRow as "backup row" {
         #[key] bytes encoded_needs = 21;
         bytes cluster = 1;
         uint64 sequence = 2;
@@ -156,7 +156,7 @@ wire_messages! {
         uint64 taken = 12;
         uint64 epoch = 13;
         bytes lease = 14;
-        list<WireProof> proofs = 15;
+        list<WireSourceStatus> source_statuses = 15;
         uint64 items = 16;
         uint64 logical_bytes = 17;
         uint64 stored_bytes_added = 18;
@@ -256,7 +256,7 @@ wire_messages! {
         uint64 ids_from = 7;
         uint64 epochs_from = 8;
         uint64 lost_bundles = 9;
-        uint64 lost_points = 10;
+        uint64 lost_backups = 10;
     }
 }
 

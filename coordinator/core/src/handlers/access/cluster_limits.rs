@@ -11,8 +11,8 @@ use crate::command::SetClusterLimit;
 use crate::handlers::context::ApplyContext;
 use crate::limits::USER_ROWS_MAX;
 use crate::model::{
-    AccessProblem, Actor, AuditSender, EnrollGrant, Field, LIMITED_GENERATION_MIN, Limit,
-    OperatorRole, Outcome, PrincipalId, PrincipalRow, Refusal, check_limit,
+    AccessProblem, Actor, AuditSender, EnrollGrant, Field, LIMITED_GENERATION_MIN, Limit, Outcome,
+    PrincipalId, PrincipalRow, Refusal, UserRole, check_limit,
 };
 use crate::state::State;
 use crate::state::preconditions::require_fleet;
@@ -27,14 +27,14 @@ pub(crate) fn set(
     let user = &command.user;
     // The service has checked the sender too, but two admins could limit each other concurrently.
     let (admin, role) = require_user(state, sender)?;
-    if role != OperatorRole::Admin || state.cluster_limit(admin).is_some() {
+    if role != UserRole::Admin || state.cluster_limit(admin).is_some() {
         return Err(AccessProblem::UnlimitedAdminNeeded.into());
     }
-    check_cluster_name(user).map_err(|_| Refusal::InvalidField { field: Field::OperatorName })?;
+    check_cluster_name(user).map_err(|_| Refusal::InvalidField { field: Field::UserName })?;
     if state.is_sso_user(user) {
         return Err(AccessProblem::SsoUserManaged.into());
     }
-    let principal = PrincipalId::Operator(user.clone());
+    let principal = PrincipalId::User(user.clone());
     let is_listed = state.principal(&principal).is_some() || is_invited(state, user, context.now);
     if !is_listed && !command.unlisted && state.cluster_limit(user).is_none() {
         return Err(Refusal::UserUnknown { name: user.clone() });
@@ -64,8 +64,7 @@ pub(crate) fn set(
 
 fn is_invited(state: &State, user: &str, now: LogTime) -> bool {
     state.enroll_tokens().any(|(_, token)| {
-        token.is_open(now)
-            && matches!(&token.grant, EnrollGrant::Operator { name, .. } if name == user)
+        token.is_open(now) && matches!(&token.grant, EnrollGrant::User { name, .. } if name == user)
     })
 }
 
@@ -73,11 +72,11 @@ fn is_invited(state: &State, user: &str, now: LogTime) -> bool {
 pub(crate) fn require_user<'a>(
     state: &State,
     sender: Option<&'a AuditSender>,
-) -> Result<(&'a String, OperatorRole), Refusal> {
-    let Some(Actor::Operator { name, role }) = sender.map(|sender| &sender.actor) else {
+) -> Result<(&'a String, UserRole), Refusal> {
+    let Some(Actor::User { name, role }) = sender.map(|sender| &sender.actor) else {
         return Err(AccessProblem::UserNeeded.into());
     };
-    match state.principal(&PrincipalId::Operator(name.clone())) {
+    match state.principal(&PrincipalId::User(name.clone())) {
         Some(row) if row.is_revoked() => Err(Refusal::CertificateVoid),
         _ => Ok((name, *role)),
     }
@@ -89,7 +88,7 @@ pub(crate) fn require_user<'a>(
 /// becomes valid again through a later one.
 pub(crate) fn generation_floor(state: &State, principal: &PrincipalId, now: LogTime) -> u32 {
     match principal {
-        PrincipalId::Operator(name) if state.cluster_limit(name).is_some() => generation_at(now),
+        PrincipalId::User(name) if state.cluster_limit(name).is_some() => generation_at(now),
         _ => 0,
     }
 }

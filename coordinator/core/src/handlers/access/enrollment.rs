@@ -8,7 +8,7 @@ use proto_types::{ClusterId, LogTime, SigningPublicKey};
 
 use super::cluster_limits;
 use crate::command::{
-    CreateEnrolToken, DecideEnrolment, RecordCertificate, RedeemEnrolToken, RegisterCluster,
+    CreateEnrollToken, DecideEnrollment, RecordCertificate, RedeemEnrollToken, RegisterCluster,
     RevokeEnrollToken, RevokeParty,
 };
 use crate::handlers::clusters::registration;
@@ -20,7 +20,7 @@ use crate::limits::{
 };
 use crate::model::{
     AccessProblem, Actor, AuditSender, EnrollGrant, EnrollToken, EnrollmentRecord, Field, Limit,
-    OperatorRole, Outcome, PendingEnrollment, PrincipalId, PrincipalRow, Refusal, check_limit,
+    Outcome, PendingEnrollment, PrincipalId, PrincipalRow, Refusal, UserRole, check_limit,
 };
 use crate::state::State;
 use crate::state::access::enrollment::EnrollmentStatus;
@@ -36,7 +36,7 @@ pub(crate) fn create(
     state: &mut State,
     context: &mut ApplyContext<'_>,
     sender: Option<&AuditSender>,
-    command: &CreateEnrolToken,
+    command: &CreateEnrollToken,
 ) -> Result<Outcome, Refusal> {
     require_fleet(state)?;
     if state.authority().is_none() {
@@ -44,45 +44,45 @@ pub(crate) fn create(
     }
     let invalid = |field| Refusal::InvalidField { field };
     if !(1..=ENROLL_TOKEN_TTL_MS_MAX).contains(&command.ttl_ms) {
-        return Err(invalid(Field::EnrolTtl));
+        return Err(invalid(Field::EnrollTtl));
     }
     let is_for_many = matches!(command.grant, EnrollGrant::Clusters { .. });
     let most = if is_for_many { ENROLL_COUNT_MAX } else { 1 };
     if !(1..=most).contains(&command.count) {
-        return Err(invalid(Field::EnrolCount));
+        return Err(invalid(Field::EnrollCount));
     }
     if let Some(existing) = state.enroll_token(&command.token) {
         let same = existing.left == command.count && is_same(&existing.grant, &command.grant);
-        return if same { Ok(created(existing)) } else { Err(Refusal::EnrolTokenRefused) };
+        return if same { Ok(created(existing)) } else { Err(Refusal::EnrollTokenRefused) };
     }
     let grant = validate_grant(state, &command.grant)?;
     let creator = state.token_creator(sender, "")?;
     let replaced =
         |token: &EnrollToken| token.left > 0 && is_for_same_principal(&token.grant, &grant);
     let gone: Vec<_> = state
-        .enrol_tokens
+        .enroll_tokens
         .iter()
         .filter(|(_, token)| token.expires <= context.now || replaced(token))
         .map(|(hash, _)| *hash)
         .collect();
-    let kept = state.enrol_tokens.len() - gone.len() + 1;
-    check_limit(Limit::EnrolTokens, kept, ENROLL_TOKENS_MAX)?;
+    let kept = state.enroll_tokens.len() - gone.len() + 1;
+    check_limit(Limit::EnrollTokens, kept, ENROLL_TOKENS_MAX)?;
     for hash in gone {
-        state.enrol_tokens.remove(&hash);
+        state.enroll_tokens.remove(&hash);
     }
     let expires = context.now.plus_millis(command.ttl_ms);
     let token = EnrollToken { grant, left: command.count, expires, creator };
     let outcome = created(&token);
-    state.enrol_tokens.insert(command.token, Arc::new(token));
+    state.enroll_tokens.insert(command.token, Arc::new(token));
     Ok(outcome)
 }
 
 fn created(token: &EnrollToken) -> Outcome {
     let cluster = match &token.grant {
         EnrollGrant::Cluster { cluster, .. } => Some(*cluster),
-        EnrollGrant::Operator { .. } | EnrollGrant::Clusters { .. } => None,
+        EnrollGrant::User { .. } | EnrollGrant::Clusters { .. } => None,
     };
-    Outcome::EnrolTokenCreated { cluster, expires: token.expires }
+    Outcome::EnrollTokenCreated { cluster, expires: token.expires }
 }
 
 /// Compares grants, ignoring the cluster ID, which each retry generates again.
@@ -99,9 +99,7 @@ fn is_same(existing: &EnrollGrant, asked: &EnrollGrant) -> bool {
 fn is_for_same_principal(existing: &EnrollGrant, asked: &EnrollGrant) -> bool {
     match (existing, asked) {
         (EnrollGrant::Cluster { name, .. }, EnrollGrant::Cluster { name: asked, .. })
-        | (EnrollGrant::Operator { name, .. }, EnrollGrant::Operator { name: asked, .. }) => {
-            name == asked
-        }
+        | (EnrollGrant::User { name, .. }, EnrollGrant::User { name: asked, .. }) => name == asked,
         _ => false,
     }
 }
@@ -129,13 +127,13 @@ fn validate_grant(state: &State, grant: &EnrollGrant) -> Result<EnrollGrant, Ref
                 (None, false) => Ok(grant.clone()),
             }
         }
-        EnrollGrant::Operator { name, again, .. } => {
-            check_operator(name)?;
+        EnrollGrant::User { name, again, .. } => {
+            check_user(name)?;
             if state.is_sso_user(name) {
                 return Err(AccessProblem::SsoUserManaged.into());
             }
             let exists = state
-                .principal(&PrincipalId::Operator(name.clone()))
+                .principal(&PrincipalId::User(name.clone()))
                 .is_some_and(|row| !row.is_revoked());
             match (exists, again) {
                 (true, false) => Err(Refusal::AlreadyEnrolled { name: name.clone() }),
@@ -157,10 +155,10 @@ fn check_new(name: &str, labels: &BTreeMap<String, String>) -> Result<(), Refusa
     registration::check_labels(labels)
 }
 
-fn check_operator(name: &str) -> Result<(), Refusal> {
+fn check_user(name: &str) -> Result<(), Refusal> {
     // Like a cluster name, a user name must be a DNS label.
     proto_types::check_cluster_name(name)
-        .map_err(|_| Refusal::InvalidField { field: Field::OperatorName })
+        .map_err(|_| Refusal::InvalidField { field: Field::UserName })
 }
 
 /// Enrolls the token's holder, or queues the enrollment for approval. A retry with the same key
@@ -168,7 +166,7 @@ fn check_operator(name: &str) -> Result<(), Refusal> {
 pub(crate) fn redeem(
     state: &mut State,
     context: &mut ApplyContext<'_>,
-    command: &RedeemEnrolToken,
+    command: &RedeemEnrollToken,
 ) -> Result<Outcome, Refusal> {
     require_fleet(state)?;
     match state.enrollment_status(&command.token, &command.key, context.now) {
@@ -176,14 +174,14 @@ pub(crate) fn redeem(
             return Ok(Outcome::Enrolled { cluster: cluster_of(&party), generation });
         }
         Some(EnrollmentStatus::Waits { cluster }) => {
-            return Ok(Outcome::EnrolmentPending { cluster });
+            return Ok(Outcome::EnrollmentPending { cluster });
         }
-        Some(EnrollmentStatus::Refused) => return Err(Refusal::EnrolTokenRefused),
+        Some(EnrollmentStatus::Refused) => return Err(Refusal::EnrollTokenRefused),
         None => {}
     }
-    let token = state.enrol_tokens.get(&command.token).cloned();
+    let token = state.enroll_tokens.get(&command.token).cloned();
     let token =
-        token.filter(|token| token.is_open(context.now)).ok_or(Refusal::EnrolTokenRefused)?;
+        token.filter(|token| token.is_open(context.now)).ok_or(Refusal::EnrollTokenRefused)?;
     let enrolled =
         EnrollmentRecord { token: command.token, key: command.key, until: token.expires };
     let outcome = match &token.grant {
@@ -201,8 +199,8 @@ pub(crate) fn redeem(
                 start_generation(state, context.now, party, None, enrolled, command.ends);
             Outcome::Enrolled { cluster: Some(*cluster), generation }
         }
-        EnrollGrant::Operator { name, role, .. } => {
-            let party = PrincipalId::Operator(name.clone());
+        EnrollGrant::User { name, role, .. } => {
+            let party = PrincipalId::User(name.clone());
             let role = Some(*role);
             let generation =
                 start_generation(state, context.now, party, role, enrolled, command.ends);
@@ -216,14 +214,14 @@ pub(crate) fn redeem(
         }
     };
     let token = EnrollToken { left: token.left - 1, ..token.as_ref().clone() };
-    state.enrol_tokens.insert(command.token, Arc::new(token));
+    state.enroll_tokens.insert(command.token, Arc::new(token));
     Ok(outcome)
 }
 
 const fn cluster_of(party: &PrincipalId) -> Option<ClusterId> {
     match party {
         PrincipalId::Agent(cluster) => Some(*cluster),
-        PrincipalId::Coordinator(_) | PrincipalId::Operator(_) => None,
+        PrincipalId::Coordinator(_) | PrincipalId::User(_) => None,
     }
 }
 
@@ -266,12 +264,12 @@ fn start_generation(
     state: &mut State,
     now: LogTime,
     party: PrincipalId,
-    role: Option<OperatorRole>,
+    role: Option<UserRole>,
     enrolled: EnrollmentRecord,
     ends: LogTime,
 ) -> u32 {
     record_role_change(state, now, &party, role);
-    if let PrincipalId::Operator(name) = &party {
+    if let PrincipalId::User(name) = &party {
         // The earlier certificate may have been stolen, or may have had a higher role.
         state.end_privileged_tokens_of(name);
     }
@@ -295,7 +293,7 @@ fn start_generation(
 fn enroll_new_cluster(
     state: &mut State,
     context: &mut ApplyContext<'_>,
-    command: &RedeemEnrolToken,
+    command: &RedeemEnrollToken,
     labels: &BTreeMap<String, String>,
     enrolled: EnrollmentRecord,
 ) -> Result<Outcome, Refusal> {
@@ -341,16 +339,16 @@ pub(crate) fn revoke_token(
     state: &mut State,
     command: &RevokeEnrollToken,
 ) -> Result<Outcome, Refusal> {
-    let token = state.enroll_token(&command.token).ok_or(Refusal::EnrolTokenRefused)?;
+    let token = state.enroll_token(&command.token).ok_or(Refusal::EnrollTokenRefused)?;
     let token = EnrollToken { left: 0, ..token.clone() };
-    state.enrol_tokens.insert(command.token, Arc::new(token));
+    state.enroll_tokens.insert(command.token, Arc::new(token));
     Ok(Outcome::EnrollTokenRevoked)
 }
 
 fn queue_for_approval(
     state: &mut State,
     context: &ApplyContext<'_>,
-    command: &RedeemEnrolToken,
+    command: &RedeemEnrollToken,
     labels: &BTreeMap<String, String>,
     enrolled: EnrollmentRecord,
 ) -> Result<Outcome, Refusal> {
@@ -387,17 +385,17 @@ fn queue_for_approval(
         rejected: false,
     };
     state.enrollments.insert(cluster, Arc::new(row));
-    Ok(Outcome::EnrolmentPending { cluster })
+    Ok(Outcome::EnrollmentPending { cluster })
 }
 
 /// Approves or rejects a pending agent enrollment. Idempotent.
 pub(crate) fn decide(
     state: &mut State,
     context: &mut ApplyContext<'_>,
-    command: DecideEnrolment,
+    command: DecideEnrollment,
 ) -> Result<Outcome, Refusal> {
     let cluster = command.cluster;
-    let decided = Ok(Outcome::EnrolmentDecided { approved: command.approve });
+    let decided = Ok(Outcome::EnrollmentDecided { approved: command.approve });
     let Some(row) = state.enrollments.get(&cluster).cloned() else {
         let is_enrolled = state.principal(&PrincipalId::Agent(cluster)).is_some();
         return if command.approve && is_enrolled {
@@ -447,11 +445,11 @@ pub(crate) fn renew(
             return Err(Refusal::NodeWasRemoved { node: *node });
         }
         PrincipalId::Agent(cluster) => drop(require_cluster(state, cluster)?.id),
-        PrincipalId::Operator(name) if state.is_sso_user(name) => {
+        PrincipalId::User(name) if state.is_sso_user(name) => {
             return Err(AccessProblem::SsoUserManaged.into());
         }
-        PrincipalId::Operator(name) => {
-            check_operator(name)?;
+        PrincipalId::User(name) => {
+            check_user(name)?;
             // A renewal must not make a lost enrollment known without its limit.
             state.caller_limit(name, generation)?;
         }
@@ -485,9 +483,9 @@ pub(crate) fn revoke(
         // Coordinators are not revoked. They are removed from the fleet, which is permanent.
         PrincipalId::Coordinator(node) => return Err(Refusal::NodeUnknown { node: *node }),
         PrincipalId::Agent(cluster) => drop(require_cluster(state, cluster)?.id),
-        PrincipalId::Operator(name) => {
-            check_operator(name)?;
-            if let Some(Actor::Operator { name: own, .. }) = sender.map(|sender| &sender.actor) {
+        PrincipalId::User(name) => {
+            check_user(name)?;
+            if let Some(Actor::User { name: own, .. }) = sender.map(|sender| &sender.actor) {
                 if own == name {
                     return Err(Refusal::OwnCertificate);
                 }
@@ -516,20 +514,20 @@ pub(crate) fn revoke(
 /// Deletes the principal's unused enrollment tokens.
 fn delete_unused_tokens(state: &mut State, party: &PrincipalId) {
     let gone: Vec<_> = state
-        .enrol_tokens
+        .enroll_tokens
         .iter()
         .filter(|(_, token)| token.left > 0 && is_for(&token.grant, party))
         .map(|(hash, _)| *hash)
         .collect();
     for hash in gone {
-        state.enrol_tokens.remove(&hash);
+        state.enroll_tokens.remove(&hash);
     }
 }
 
 fn is_for(grant: &EnrollGrant, party: &PrincipalId) -> bool {
     match (grant, party) {
         (EnrollGrant::Cluster { cluster, .. }, PrincipalId::Agent(id)) => cluster == id,
-        (EnrollGrant::Operator { name, .. }, PrincipalId::Operator(of)) => name == of,
+        (EnrollGrant::User { name, .. }, PrincipalId::User(of)) => name == of,
         _ => false,
     }
 }
@@ -573,12 +571,12 @@ pub(crate) fn record_role_change(
     state: &mut State,
     now: LogTime,
     party: &PrincipalId,
-    role: Option<OperatorRole>,
+    role: Option<UserRole>,
 ) {
     let (Some(role), Some(before)) = (role, state.principals.get(party)) else { return };
     if state.level >= RETENTION_LEVEL {
         state.retention.knows_founder |= is_first_admin(before);
-        if may_be_admin(before) && role != OperatorRole::Admin {
+        if may_be_admin(before) && role != UserRole::Admin {
             state.retention.demoted = now;
         }
     }

@@ -24,8 +24,8 @@ use crate::limits::{
     GRANTS_MAX, PACKAGE_BYTES_MAX, PACKAGES_BYTES_MAX, SHARED_PACKAGES_MAX, USER_ROWS_MAX,
 };
 use crate::model::{
-    AccessProblem, AccessState, AuditSender, ClusterAccess, Field, KeyPackage, Limit, OperatorRole,
-    Outcome, PackageSource, PersonalKeys, PrincipalId, Refusal, check_limit,
+    AccessProblem, AccessState, AuditSender, ClusterAccess, Field, KeyPackage, Limit, Outcome,
+    PackageSource, PersonalKeys, PrincipalId, Refusal, UserRole, check_limit,
 };
 use crate::state::State;
 use crate::state::access::grants::ReaderIndex;
@@ -222,7 +222,7 @@ pub(crate) fn share(
     let cluster = require_cluster(state, &command.cluster)?.id;
     let (name, role) = require_user(state, sender)?;
     let own_set = state.access.log.grants.get(name).and_then(|it| state.cluster_set(&it.clusters));
-    let is_admin = role == OperatorRole::Admin && !state.is_sso_user(name);
+    let is_admin = role == UserRole::Admin && !state.is_sso_user(name);
     if !is_admin && own_set.is_none_or(|set| set.leaves_of(cluster).is_empty()) {
         return Err(AccessProblem::ReaderNeeded.into());
     }
@@ -286,7 +286,7 @@ pub(crate) fn restore(state: &mut State, mut theirs: AccessState, keys: Personal
     }
     let all = keys.into_iter().chain(std::mem::take(&mut state.personal_keys));
     let kept = all.filter(|(user, _)| {
-        state.principal(&PrincipalId::Operator(user.clone())).is_none_or(|row| !row.is_revoked())
+        state.principal(&PrincipalId::User(user.clone())).is_none_or(|row| !row.is_revoked())
     });
     state.personal_keys = kept.collect();
 }

@@ -17,8 +17,8 @@ use crate::limits::{
     USER_ROWS_MAX,
 };
 use crate::model::{
-    AccessProblem, AuditSender, Field, Limit, OperatorRole, Outcome, PrincipalId, PrincipalRow,
-    Refusal, SsoLoginRecord, SsoUser, check_limit,
+    AccessProblem, AuditSender, Field, Limit, Outcome, PrincipalId, PrincipalRow, Refusal,
+    SsoLoginRecord, SsoUser, UserRole, check_limit,
 };
 use crate::state::State;
 use crate::state::preconditions::require_fleet;
@@ -40,7 +40,7 @@ pub(crate) fn login(
     if is_blocked(state, &name) {
         return Err(AccessProblem::SsoUserRevoked.into());
     }
-    let party = PrincipalId::Operator(name.clone());
+    let party = PrincipalId::User(name.clone());
     let mut row = state.principal(&party).cloned().unwrap_or_default();
     let limit = state.cluster_limit(&name).map(Arc::as_ref);
     let is_unchanged = row.role == Some(command.role) && limit == command.limit.as_ref();
@@ -97,7 +97,7 @@ fn is_blocked(state: &State, name: &str) -> bool {
     let hash = name.rsplit('-').next().unwrap_or_default();
     state.principals().any(|(party, row)| {
         row.is_revoked()
-            && matches!(party, PrincipalId::Operator(other) if other.ends_with(hash))
+            && matches!(party, PrincipalId::User(other) if other.ends_with(hash))
             && state.is_sso_principal(party)
     })
 }
@@ -135,10 +135,10 @@ pub(crate) fn reset(
     if state.is_sso_user(admin) {
         return Err(AccessProblem::SsoAdmin.into());
     }
-    if role != OperatorRole::Admin || state.cluster_limit(admin).is_some() {
+    if role != UserRole::Admin || state.cluster_limit(admin).is_some() {
         return Err(AccessProblem::UnlimitedAdminNeeded.into());
     }
-    let party = PrincipalId::Operator(user.clone());
+    let party = PrincipalId::User(user.clone());
     let row = state.principal(&party).filter(|_| state.is_sso_user(user));
     let row = without_sessions(state, row.ok_or(AccessProblem::SsoUserManaged)?, context.now);
     if state.sso_user(user).is_none() {

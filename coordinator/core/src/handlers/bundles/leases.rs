@@ -42,9 +42,9 @@ pub(crate) fn open_read(
     if state.lease_live(&command.lease) {
         return Err(Refusal::LeaseExists { lease: command.lease });
     }
-    let point = state
-        .point(&command.cluster, command.sequence)
-        .ok_or(Refusal::PointUnknown { cluster: command.cluster, sequence: command.sequence })?;
+    let backup = state
+        .backup(&command.cluster, command.sequence)
+        .ok_or(Refusal::BackupUnknown { cluster: command.cluster, sequence: command.sequence })?;
     let have = state.reads.values().filter(|lease| lease.cluster == command.cluster).count() + 1;
     check_limit(Limit::Reads, have, limits::READS_PER_CLUSTER_MAX)?;
     let lease = ReadLease {
@@ -54,7 +54,7 @@ pub(crate) fn open_read(
         index: context.log.index,
         ttl_ms: command.ttl_ms,
         expires: context.now.plus_millis(command.ttl_ms),
-        pinned: point.needs.clone(),
+        pinned: backup.needs.clone(),
     };
     let outcome = opened(&lease);
     state.reads.insert(command.lease, lease);

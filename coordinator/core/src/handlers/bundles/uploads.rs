@@ -60,7 +60,7 @@ pub(crate) fn open(
         ttl_ms: command.ttl_ms,
         expires: context.now.plus_millis(command.ttl_ms),
         pinned: state
-            .point(&command.cluster, head.sequence)
+            .backup(&command.cluster, head.sequence)
             .map_or_else(OrdSet::new, |parent| parent.needs.clone()),
     };
     let outcome = opened(&lease);

@@ -26,10 +26,10 @@ pub(crate) fn record(
     let RecordDrill { cluster: id, result, certificate, signature, task } = command;
     let (fleet, cluster) = (require_fleet(state)?.id, require_cluster(state, id)?);
     let (invalid, sequence) = (Refusal::InvalidField { field: Field::Drill }, result.sequence);
-    let point =
-        state.point(id, sequence).ok_or(Refusal::PointUnknown { cluster: *id, sequence })?;
+    let backup =
+        state.backup(id, sequence).ok_or(Refusal::BackupUnknown { cluster: *id, sequence })?;
     let requested = task.and_then(|task| state.task(task)?.sequence);
-    if point.manifest != result.manifest
+    if backup.manifest != result.manifest
         || requested.is_some_and(|requested| requested != sequence)
         || !tasks::is_error_text(&result.error)
         || certificate.len() > DRILL_CERTIFICATE_BYTES_MAX
@@ -38,7 +38,7 @@ pub(crate) fn record(
         return Err(invalid);
     }
     let (user, signer) = match sender.map(|sender| &sender.actor) {
-        Some(Actor::Operator { name, .. }) if !certificate.is_empty() && task.is_none() => {
+        Some(Actor::User { name, .. }) if !certificate.is_empty() && task.is_none() => {
             (name.clone(), certificate.clone())
         }
         // An agent never restores into a cluster for a drill.

@@ -50,7 +50,7 @@ pub(crate) fn create(
         kind: command.kind,
         sequence: command.sequence,
         created_by: match sender.map(|sender| &sender.actor) {
-            Some(Actor::Operator { name, .. }) => name.clone(),
+            Some(Actor::User { name, .. }) => name.clone(),
             _ => String::new(),
         },
         created: context.now,
@@ -78,8 +78,8 @@ fn select<'a>(state: &'a State, command: &CreateTask) -> Result<Vec<&'a Cluster>
     }
     for cluster in &command.clusters {
         require_cluster(state, cluster)?;
-        if let Some(sequence) = command.sequence.filter(|it| state.point(cluster, *it).is_none()) {
-            return Err(Refusal::PointUnknown { cluster: *cluster, sequence });
+        if let Some(sequence) = command.sequence.filter(|it| state.backup(cluster, *it).is_none()) {
+            return Err(Refusal::BackupUnknown { cluster: *cluster, sequence });
         }
     }
     let is_selected = |cluster: &&Cluster| {

@@ -9,10 +9,10 @@ use std::sync::Arc;
 use proto_types::{BundleFormat, BundleId, BundleKind, HeaderError, SignedHeader};
 
 use super::inline_bundles;
-use crate::command::{AddedBundle, ChangedContent, CommitPoint};
+use crate::command::{AddedBundle, ChangedContent, CommitBackup};
 use crate::limits::{ADDED_MAX, HOLDERS_MAX};
 use crate::model::{
-    BundleFacts, BundleRow, Cluster, Field, Fleet, HeaderField, HeaderProblem, Limit, PointRow,
+    BackupRow, BundleFacts, BundleRow, Cluster, Field, Fleet, HeaderField, HeaderProblem, Limit,
     Refusal, Role, check_limit,
 };
 use crate::state::State;
@@ -23,8 +23,8 @@ pub(super) fn check(
     state: &State,
     fleet: &Fleet,
     cluster: &Cluster,
-    parent: Option<&PointRow>,
-    command: &CommitPoint,
+    parent: Option<&BackupRow>,
+    command: &CommitBackup,
     content: &ChangedContent,
 ) -> Result<BTreeMap<BundleId, BundleRow>, Refusal> {
     check_limit(Limit::Added, content.added.len(), ADDED_MAX)?;
@@ -37,7 +37,7 @@ pub(super) fn check(
                 state, fleet, cluster, parent, command, content, bundle,
             )?),
             holders: bundle.holders.iter().copied().collect(),
-            points: 0,
+            backups: 0,
             object: None,
             in_log: !bundle.carried.is_empty(),
             read_fails: false,
@@ -56,8 +56,8 @@ fn verified_facts(
     state: &State,
     fleet: &Fleet,
     cluster: &Cluster,
-    parent: Option<&PointRow>,
-    command: &CommitPoint,
+    parent: Option<&BackupRow>,
+    command: &CommitBackup,
     content: &ChangedContent,
     bundle: &AddedBundle,
 ) -> Result<BundleFacts, Refusal> {

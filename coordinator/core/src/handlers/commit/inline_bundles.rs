@@ -6,7 +6,7 @@
 
 use proto_types::BundleId;
 
-use crate::command::{AddedBundle, CommitPoint};
+use crate::command::{AddedBundle, CommitBackup};
 use crate::limits::INLINE_BYTES_MAX;
 use crate::model::{BundleLocation, Field, Limit, Refusal};
 use crate::state::State;
@@ -24,7 +24,7 @@ pub(super) fn check(bundle: &AddedBundle) -> Result<(), Refusal> {
 
 /// Checks that the commit may include inline bundles now. Otherwise the agent must upload them
 /// first, as it does for large backups.
-pub(super) fn require_inline_allowed(state: &State, command: &CommitPoint) -> Result<(), Refusal> {
+pub(super) fn require_inline_allowed(state: &State, command: &CommitBackup) -> Result<(), Refusal> {
     if command.lease.is_some() {
         return Err(Refusal::InvalidField { field: Field::Inline });
     }

@@ -11,18 +11,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use imbl::OrdSet;
-use proto_types::{BundleId, PointStatement, Sequence};
+use proto_types::{BackupStatement, BundleId, Sequence};
 
 use super::bundles::{bucket, leases};
 use super::clusters::tasks;
 use super::context::ApplyContext;
 use super::lineage;
-use crate::command::{CommitContent, CommitPoint};
+use crate::command::{CommitBackup, CommitContent};
 use crate::levels::{MANAGEMENT_LEVEL, TIME_CORRECTION_LEVEL, VERDICT_LEVEL};
 use crate::limits;
 use crate::model::{
-    BundleRow, Cluster, ClusterHead, Event, Field, LeaseEnd, Limit, Outcome, PointRow, Proof,
-    ProofState, Refusal, TaskKind, TaskRunState, check_limit, is_word,
+    BackupRow, BundleRow, Cluster, ClusterHead, Completeness, Event, Field, LeaseEnd, Limit,
+    Outcome, Refusal, SourceStatus, TaskKind, TaskRunState, check_limit, is_word,
 };
 use crate::state::State;
 use crate::state::preconditions::{require_cluster, require_epoch, require_fleet};
@@ -45,7 +45,7 @@ struct PreparedCommit {
 pub(crate) fn commit(
     state: &mut State,
     context: &mut ApplyContext<'_>,
-    command: &CommitPoint,
+    command: &CommitBackup,
 ) -> Result<Outcome, Refusal> {
     let cluster = require_cluster(state, &command.cluster)?;
     // Check for a repeat first. A commit that succeeded must return success, even if the epoch has
@@ -60,7 +60,11 @@ pub(crate) fn commit(
     } else {
         require_lease(state, cluster.head.sequence, command)?;
     }
-    let proofs = lineage::proofs(state, &cluster.id, check_proofs(&command.proofs)?);
+    let source_statuses = lineage::source_statuses(
+        state,
+        &cluster.id,
+        check_source_statuses(&command.source_statuses)?,
+    );
     let bytes = command.entry_bytes();
     if bytes > limits::COMMIT_BYTES_MAX {
         return Err(Refusal::LimitReached {
@@ -69,7 +73,7 @@ pub(crate) fn commit(
             max: limits::COMMIT_BYTES_MAX,
         });
     }
-    let parent = state.point(&cluster.id, cluster.head.sequence);
+    let parent = state.backup(&cluster.id, cluster.head.sequence);
     let prepared = match &command.content {
         CommitContent::Changed(content) => {
             let fleet = require_fleet(state)?;
@@ -82,19 +86,19 @@ pub(crate) fn commit(
         }
     };
     require_durable(state, context, &prepared)?;
-    Ok(install(state, context, command, proofs, prepared))
+    Ok(install(state, context, command, source_statuses, prepared))
 }
 
 /// Returns the original outcome if `command` repeats the head's commit.
 fn repeated_commit_outcome(
     state: &State,
     cluster: &Cluster,
-    command: &CommitPoint,
+    command: &CommitBackup,
 ) -> Option<Outcome> {
     if command.sequence != cluster.head.sequence {
         return None;
     }
-    let row = state.point(&cluster.id, command.sequence)?;
+    let row = state.backup(&cluster.id, command.sequence)?;
     // Do not use the parent's row, which may have been pruned.
     let parent_manifest = match row.statement {
         Some(_) => row.manifest,
@@ -121,11 +125,12 @@ fn repeated_commit_outcome(
         && parent_manifest == command.parent_manifest
         && row.items == command.items
         && row.logical_bytes == command.logical_bytes
-        && row.proofs == lineage::proofs(state, &cluster.id, sorted(&command.proofs));
+        && row.source_statuses
+            == lineage::source_statuses(state, &cluster.id, sorted(&command.source_statuses));
     same.then(|| committed_outcome(row))
 }
 
-fn committed_outcome(row: &PointRow) -> Outcome {
+fn committed_outcome(row: &BackupRow) -> Outcome {
     Outcome::Committed {
         cluster: row.cluster,
         sequence: row.sequence,
@@ -135,7 +140,7 @@ fn committed_outcome(row: &PointRow) -> Outcome {
     }
 }
 
-fn require_next(cluster: &Cluster, command: &CommitPoint) -> Result<(), Refusal> {
+fn require_next(cluster: &Cluster, command: &CommitBackup) -> Result<(), Refusal> {
     let head = cluster.head;
     if command.sequence != cluster.next_sequence() {
         return Err(Refusal::StaleHead {
@@ -152,7 +157,7 @@ fn require_next(cluster: &Cluster, command: &CommitPoint) -> Result<(), Refusal>
 
 /// Requires an upload lease for changed content. The lease guarantees that the parent's bundles
 /// stayed pinned throughout the upload.
-fn require_lease(state: &State, head: Sequence, command: &CommitPoint) -> Result<(), Refusal> {
+fn require_lease(state: &State, head: Sequence, command: &CommitBackup) -> Result<(), Refusal> {
     let Some(id) = command.lease else {
         return match command.content {
             CommitContent::Changed(_) => Err(Refusal::LeaseRequired),
@@ -167,39 +172,39 @@ fn require_lease(state: &State, head: Sequence, command: &CommitPoint) -> Result
     if fits { Ok(()) } else { Err(Refusal::LeaseOfAnother { lease: id }) }
 }
 
-fn check_proofs(proofs: &[Proof]) -> Result<Vec<Proof>, Refusal> {
-    check_limit(Limit::Proofs, proofs.len(), limits::PROOFS_MAX)?;
-    let sorted = sorted(proofs);
-    let valid = sorted.iter().all(|proof| {
-        is_word(&proof.source, limits::SOURCE_BYTES_MAX)
-            && match &proof.state {
-                ProofState::Proved => true,
-                ProofState::Unproved { reason } | ProofState::Failed { reason } => {
+fn check_source_statuses(source_statuses: &[SourceStatus]) -> Result<Vec<SourceStatus>, Refusal> {
+    check_limit(Limit::SourceStatuses, source_statuses.len(), limits::SOURCE_STATUSES_MAX)?;
+    let sorted = sorted(source_statuses);
+    let valid = sorted.iter().all(|status| {
+        is_word(&status.source, limits::SOURCE_BYTES_MAX)
+            && match &status.state {
+                Completeness::Complete => true,
+                Completeness::Incomplete { reason } | Completeness::Failed { reason } => {
                     reason.len() <= limits::REASON_BYTES_MAX
                 }
             }
     });
     if !valid || !sorted.is_sorted_by(|a, b| a.source < b.source) {
-        return Err(Refusal::InvalidField { field: Field::Proofs });
+        return Err(Refusal::InvalidField { field: Field::SourceStatuses });
     }
     Ok(sorted)
 }
 
-fn sorted(proofs: &[Proof]) -> Vec<Proof> {
-    let mut proofs = proofs.to_vec();
-    proofs.sort_by(|a, b| a.source.cmp(&b.source));
-    proofs
+fn sorted(source_statuses: &[SourceStatus]) -> Vec<SourceStatus> {
+    let mut source_statuses = source_statuses.to_vec();
+    source_statuses.sort_by(|a, b| a.source.cmp(&b.source));
+    source_statuses
 }
 
 fn prepare_unchanged(
     fleet: proto_types::FleetId,
     cluster: &Cluster,
-    parent: Option<&PointRow>,
-    command: &CommitPoint,
+    parent: Option<&BackupRow>,
+    command: &CommitBackup,
     signature: &[u8; 64],
 ) -> Result<PreparedCommit, Refusal> {
-    let parent = parent.ok_or(Refusal::FirstPointUnchanged { cluster: cluster.id })?;
-    let statement = PointStatement {
+    let parent = parent.ok_or(Refusal::FirstBackupUnchanged { cluster: cluster.id })?;
+    let statement = BackupStatement {
         fleet,
         cluster: cluster.id,
         lineage: cluster.lineage,
@@ -243,8 +248,8 @@ fn require_durable(
 fn install(
     state: &mut State,
     context: &mut ApplyContext<'_>,
-    command: &CommitPoint,
-    proofs: Vec<Proof>,
+    command: &CommitBackup,
+    source_statuses: Vec<SourceStatus>,
     prepared: PreparedCommit,
 ) -> Outcome {
     let added: Vec<BundleId> = prepared.rows.keys().copied().collect();
@@ -254,16 +259,16 @@ fn install(
     state.bundles.extend(prepared.rows.into_iter().map(|(id, row)| (id, Arc::new(row))));
     for bundle in &prepared.needs {
         let row = state.bundle_mut(bundle).expect("needed bundles were found durable");
-        row.points += 1;
+        row.backups += 1;
     }
     let mut cluster = state.clusters[&command.cluster].as_ref().clone();
     let mut committed = state.backup_time();
     if state.level >= TIME_CORRECTION_LEVEL
-        && let Some(parent) = state.newest_point(&cluster.id)
+        && let Some(parent) = state.newest_backup(&cluster.id)
     {
         committed = committed.max(parent.committed);
     }
-    let row = PointRow {
+    let row = BackupRow {
         cluster: command.cluster,
         sequence: command.sequence,
         parent: cluster.head.sequence,
@@ -281,7 +286,7 @@ fn install(
         epoch: command.epoch,
         lineage: cluster.lineage,
         lease: command.lease,
-        proofs,
+        source_statuses,
         items: command.items,
         logical_bytes: command.logical_bytes,
         stored_bytes_added,
@@ -295,13 +300,13 @@ fn install(
     let outcome = committed_outcome(&row);
     cluster.head = ClusterHead { sequence: row.sequence, manifest: Some(row.manifest) };
     state.clusters.insert(cluster.id, Arc::new(cluster));
-    context.events.push(Event::PointCommitted {
+    context.events.push(Event::BackupCommitted {
         cluster: row.cluster,
         sequence: row.sequence,
         manifest: row.manifest,
         added,
     });
-    state.points.insert((row.cluster, row.sequence), Arc::new(row));
+    state.backups.insert((row.cluster, row.sequence), Arc::new(row));
     if let Some(lease) = command.lease {
         leases::end_upload(state, context, lease, LeaseEnd::Committed);
     }
@@ -312,12 +317,12 @@ fn install(
 
 /// Updates the cluster's backup coverage, and the runs that asked for the backup. Call it before
 /// the backup is added.
-fn record_origin(state: &mut State, cluster: &Cluster, row: &PointRow, command: &CommitPoint) {
+fn record_origin(state: &mut State, cluster: &Cluster, row: &BackupRow, command: &CommitBackup) {
     let origin = command.origin.clone().unwrap_or_default();
     let mut coverage = state.backup_coverage(cluster).into_owned();
     let counts = state.level < VERDICT_LEVEL || !row.is_empty();
-    let sources = row.proofs.iter().map(|Proof { source, state }| {
-        let is_read = *state == ProofState::Proved && !origin.skipped_sources.contains(source);
+    let sources = row.source_statuses.iter().map(|SourceStatus { source, state }| {
+        let is_read = *state == Completeness::Complete && !origin.skipped_sources.contains(source);
         (source.as_str(), counts && is_read)
     });
     coverage.record(row.committed, sources);
@@ -326,7 +331,7 @@ fn record_origin(state: &mut State, cluster: &Cluster, row: &PointRow, command: 
         let backup = (row.sequence, row.committed);
         // After an incomplete backup, the agent may still take a complete one, or fails the run.
         if let Some(run) = tasks::link_backup(state, (cluster.id, task), TaskKind::Backup, backup)
-            && row.is_proved()
+            && row.is_complete()
         {
             run.state = TaskRunState::Succeeded;
         }

@@ -12,12 +12,12 @@ use proto_types::{BundleId, BundleKind, DekId};
 use super::PreparedCommit;
 use crate::command::ChangedContent;
 use crate::limits::{CONFIG_BUNDLES_MAX, DROPPED_MAX};
-use crate::model::{BundleFacts, BundleRow, Limit, PointRow, Refusal, Role, check_limit};
+use crate::model::{BackupRow, BundleFacts, BundleRow, Limit, Refusal, Role, check_limit};
 use crate::state::State;
 
 pub(super) fn resolve(
     state: &State,
-    parent: Option<&PointRow>,
+    parent: Option<&BackupRow>,
     content: &ChangedContent,
     rows: BTreeMap<BundleId, BundleRow>,
 ) -> Result<PreparedCommit, Refusal> {
@@ -43,7 +43,7 @@ pub(super) fn resolve(
 
 fn combine(
     state: &State,
-    parent: Option<&PointRow>,
+    parent: Option<&BackupRow>,
     content: &ChangedContent,
     rows: &BTreeMap<BundleId, BundleRow>,
 ) -> Result<(OrdSet<BundleId>, Vec<BundleId>), Refusal> {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use proto_types::LogTime;
 
 use crate::limits::CLOCK_TOLERANCE_MS;
-use crate::model::{BackupCoverage, BackupGap, PointRow};
+use crate::model::{BackupCoverage, BackupGap, BackupRow};
 use crate::state::State;
 use crate::state::time::TimeBounds;
 
@@ -22,18 +22,18 @@ pub(crate) fn correct_future_times(state: &mut State, by_ms: u64) {
     for cluster in before.clusters() {
         let bounds = TimeBounds::new(&before, cluster, now);
         bounds.backdate_history(state, 0);
-        if !before.points(&cluster.id).any(|point| bounds.is_future(point.committed)) {
+        if !before.backups(&cluster.id).any(|backup| bounds.is_future(backup.committed)) {
             continue;
         }
         let mut latest = now;
-        for point in before.points(&cluster.id).rev() {
-            if point.committed > now {
-                let candidates = [point.taken, point.committed.minus_millis(by_ms)];
+        for backup in before.backups(&cluster.id).rev() {
+            if backup.committed > now {
+                let candidates = [backup.taken, backup.committed.minus_millis(by_ms)];
                 let possible = bounds.start..=latest;
                 latest = candidates.into_iter().find(|it| possible.contains(it)).unwrap_or(latest);
-                state.set_commit_time(point, latest);
+                state.set_commit_time(backup, latest);
             } else {
-                latest = point.committed;
+                latest = backup.committed;
             }
         }
         if let Some(coverage) = state.coverage.get_mut(&cluster.id) {
@@ -65,19 +65,20 @@ fn end_gaps_by(coverage: &mut BackupCoverage, now: LogTime) {
 pub(crate) fn correct_backdated_times(state: &mut State, since: LogTime) {
     let (before, now) = (state.clone(), state.backup_time());
     for cluster in before.clusters() {
-        let points: Vec<&PointRow> = before.points(&cluster.id).collect();
+        let backups: Vec<&BackupRow> = before.backups(&cluster.id).collect();
         let mut end = 0;
-        for run in points.chunk_by(|a, b| a.is_backdated() == b.is_backdated()) {
+        for run in backups.chunk_by(|a, b| a.is_backdated() == b.is_backdated()) {
             // A backup predates its cluster only if log time was set back.
             let clocks_agreed = end > 0 || run[0].committed <= cluster.registered;
             end += run.len();
-            let latest = points.get(end).map_or(now, |next| next.committed);
-            let fits = |point: &&PointRow| point.taken.millis_since(latest) <= CLOCK_TOLERANCE_MS;
+            let latest = backups.get(end).map_or(now, |next| next.committed);
+            let fits =
+                |backup: &&BackupRow| backup.taken.millis_since(latest) <= CLOCK_TOLERANCE_MS;
             if run[0].is_backdated() && clocks_agreed && run.iter().all(fits) {
                 let mut time = LogTime::ZERO;
-                for point in run.iter().skip_while(|point| point.taken <= since) {
-                    time = time.max(point.taken.min(latest)).max(point.committed);
-                    state.set_commit_time(point, time);
+                for backup in run.iter().skip_while(|backup| backup.taken <= since) {
+                    time = time.max(backup.taken.min(latest)).max(backup.committed);
+                    state.set_commit_time(backup, time);
                 }
             }
         }

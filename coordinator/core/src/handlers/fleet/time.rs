@@ -97,7 +97,7 @@ fn set_back(state: &mut State, now: LogTime, by_ms: u64) {
     state.time = now;
     let expiry = |time: &mut LogTime| *time = time.minus_millis(by_ms);
     update(&mut state.join_tokens, |token| expiry(&mut Arc::make_mut(token).expires));
-    update(&mut state.enrol_tokens, |token| expiry(&mut Arc::make_mut(token).expires));
+    update(&mut state.enroll_tokens, |token| expiry(&mut Arc::make_mut(token).expires));
     let past = |time: &mut LogTime| {
         if time.millis_since(now) > CLOCK_TOLERANCE_MS {
             *time = time.minus_millis(by_ms).min(now);

@@ -71,7 +71,7 @@ pub(crate) fn record_migrated(state: &mut State, party: &PrincipalId) -> Result<
     let is_known = match party {
         PrincipalId::Agent(cluster) => state.clusters.contains_key(cluster),
         PrincipalId::Coordinator(node) => !state.was_removed(*node),
-        PrincipalId::Operator(name) => proto_types::check_cluster_name(name).is_ok(),
+        PrincipalId::User(name) => proto_types::check_cluster_name(name).is_ok(),
     };
     if !is_known {
         return Ok(Outcome::KeysNoted { new: false });

@@ -17,8 +17,8 @@ use crate::handlers::context::ApplyContext;
 use crate::levels::SNAPSHOT_KEYS_LEVEL;
 use crate::limits::AUTHORITY_KEY_BYTES_MAX;
 use crate::model::{
-    Authority, BundleRow, Field, FormerRecoveryKeyRow, KeysProblem, LeaseEnd, ObjectRow, Outcome,
-    PointRow, Refusal, ReplacedWraps, keys_refused,
+    Authority, BackupRow, BundleRow, Field, FormerRecoveryKeyRow, KeysProblem, LeaseEnd, ObjectRow,
+    Outcome, Refusal, ReplacedWraps, keys_refused,
 };
 use crate::state::State;
 use crate::state::access::keys::current_key_generation;
@@ -99,16 +99,16 @@ pub(super) fn replace(
 ) -> Result<Outcome, Refusal> {
     let cluster = require_cluster(state, &command.cluster)?;
     let fleet = require_fleet(state)?;
-    let points: Vec<Arc<PointRow>> = state
-        .points
+    let backups: Vec<Arc<BackupRow>> = state
+        .backups
         .range((cluster.id, proto_types::Sequence::new(0))..)
         .take_while(|((of, _), _)| *of == cluster.id)
-        .map(|(_, point)| point.clone())
+        .map(|(_, backup)| backup.clone())
         .collect();
-    let old: BTreeSet<BundleId> = points
+    let old: BTreeSet<BundleId> = backups
         .iter()
-        .filter(|point| point.key_bundle == command.key_bundle)
-        .map(|point| point.wraps)
+        .filter(|backup| backup.key_bundle == command.key_bundle)
+        .map(|backup| backup.wraps)
         .collect();
     if old.contains(&command.wraps.id) {
         return Ok(Outcome::KeysNoted { new: false });
@@ -135,7 +135,7 @@ pub(super) fn replace(
     let mut row = BundleRow {
         facts: Arc::new(facts),
         holders: command.wraps.holders.iter().copied().collect(),
-        points: 0,
+        backups: 0,
         object: None,
         in_log: false,
         read_fails: false,
@@ -155,7 +155,7 @@ pub(super) fn replace(
         state.objects.remove(&(generation, command.wraps.id));
     }
     state.bundles.insert(command.wraps.id, Arc::new(row));
-    replace_in_points(state, id, &old, command.wraps.id);
+    replace_in_backups(state, id, &old, command.wraps.id);
     let row =
         ReplacedWraps { index: context.log.index, cluster: id, key_bundle: command.key_bundle };
     keep_for_snapshot(state, &old, row);
@@ -173,22 +173,22 @@ fn keep_for_snapshot(state: &mut State, old: &BTreeSet<BundleId>, row: ReplacedW
 /// Replaces the `old` bundle IDs with `new` in all backups of the cluster.
 ///
 /// Updating all of them keeps each backup's required bundles derivable from its parent's.
-fn replace_in_points(
+fn replace_in_backups(
     state: &mut State,
     cluster: ClusterId,
     old: &BTreeSet<BundleId>,
     new: BundleId,
 ) {
     let keys: Vec<_> = state
-        .points
+        .backups
         .range((cluster, proto_types::Sequence::new(0))..)
         .map(|(key, _)| *key)
         .take_while(|(of, _)| *of == cluster)
         .collect();
     let mut before = OrdSet::new();
     for key in keys {
-        let point = &state.points[&key];
-        let mut next = point.as_ref().clone();
+        let backup = &state.backups[&key];
+        let mut next = backup.as_ref().clone();
         let takes = |ids: &[BundleId]| {
             let mut ids: Vec<BundleId> =
                 ids.iter().map(|id| if old.contains(id) { new } else { *id }).collect();
@@ -213,11 +213,11 @@ fn replace_in_points(
         next.added = added.into_iter().filter(|id| *id != new || (has && !had)).collect();
         next.dropped = dropped.into_iter().filter(|id| *id != new || (had && !has)).collect();
         before = next.needs.clone();
-        state.points.insert(key, Arc::new(next));
+        state.backups.insert(key, Arc::new(next));
     }
     for id in old {
         let Some(row) = state.bundles.remove(id) else { continue };
-        debug_assert_eq!(row.points, 0, "no other cluster's point needs the wraps");
+        debug_assert_eq!(row.backups, 0, "no other cluster's point needs the wraps");
         if let Some(generation) = row.object {
             let object = ObjectRow::unneeded(row.facts.bytes);
             state.objects.insert((generation, *id), object);
@@ -225,9 +225,9 @@ fn replace_in_points(
     }
 }
 
-fn adjust_refcount(state: &mut State, bundle: &BundleId, points: i64) {
+fn adjust_refcount(state: &mut State, bundle: &BundleId, backups: i64) {
     if let Some(row) = state.bundle_mut(bundle) {
-        row.points = row.points.saturating_add_signed(points);
+        row.backups = row.backups.saturating_add_signed(backups);
     }
 }
 

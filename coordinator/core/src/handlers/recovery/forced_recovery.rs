@@ -79,10 +79,10 @@ pub(crate) fn recover(
         ids_from: NodeId::new((largest / IDS_STEP + 1) * IDS_STEP + 1),
         epochs_from: Epoch::new((epoch / EPOCHS_STEP + 1) * EPOCHS_STEP),
         lost_bundles: state.absent_bundles().len() as u64,
-        lost_points: state.points.values().filter(|row| state.absent_of(row) > 0).count() as u64,
+        lost_backups: state.backups.values().filter(|row| state.absent_of(row) > 0).count() as u64,
     };
     let finding = FindingHandle::new(&RECOVERED_BY_FORCE, FindingScope::Fleet, number);
-    let finding = finding.raise(message(&recovery, state.points.len())).with_remedy(REMEDY);
+    let finding = finding.raise(message(&recovery, state.backups.len())).with_remedy(REMEDY);
     findings::raise_internal(state, context, finding);
     sso::end_sessions(state, context.now);
     grants::require_review(state, context, "a forced recovery");
@@ -94,7 +94,7 @@ pub(crate) fn recover(
 const REMEDY: &str = "wipe the removed coordinators, which must not come back; add new ones until \
                       three vote; have every agent back up. Then clear this finding";
 
-fn message(recovery: &ForcedRecoveryRow, points: usize) -> String {
+fn message(recovery: &ForcedRecoveryRow, backups: usize) -> String {
     let named: Vec<String> =
         recovery.removed.iter().take(NAMED_MAX).map(ToString::to_string).collect();
     let more = recovery.removed.len().saturating_sub(NAMED_MAX);
@@ -103,11 +103,11 @@ fn message(recovery: &ForcedRecoveryRow, points: usize) -> String {
     format!(
         "node {} was made the only voter by force; removed: {}{more}. What only those had \
          acknowledged is lost. Up to {forced} log entries that it had, and that were not known to \
-         be committed, became so. {} bundles are held by nobody any more, so that {} of {points} \
+         be committed, became so. {} bundles are held by nobody any more, so that {} of {backups} \
          recovery points do not restore in full",
         recovery.node,
         named.join(", "),
         recovery.lost_bundles,
-        recovery.lost_points,
+        recovery.lost_backups,
     )
 }

@@ -12,7 +12,7 @@ use imbl::OrdMap;
 use proto_types::{Epoch, LeaseId, NodeId, Sequence, Sha256};
 
 use crate::command::{AbandonRestore, BeginRestore, FindingHandle, FinishRecovery, RestorePiece};
-use crate::finding_kinds::{ACT_WAITS, RESTORED};
+use crate::finding_kinds::{CHANGE_PENDING, RESTORED};
 use crate::handlers::access::{enrollment, grants, sso};
 use crate::handlers::context::ApplyContext;
 use crate::handlers::findings;
@@ -266,7 +266,7 @@ fn import_snapshot(
         .iter()
         .map(|(id, row)| (*id, Arc::new(cluster_for_new_generation(row))))
         .collect();
-    state.points = snapshot.points;
+    state.backups = snapshot.backups;
     state.bundles = snapshot
         .bundles
         .into_iter()
@@ -330,7 +330,7 @@ fn import_snapshot(
     let replaces_restored = keep_in_bucket && state.level >= BUCKET_CHECKS_LEVEL;
     let kept = snapshot.findings.into_iter().filter(|(key, _)| {
         !matches!(key.scope, FindingScope::Node(_))
-            && key.kind != ACT_WAITS.name
+            && key.kind != CHANGE_PENDING.name
             && !(replaces_restored && key.kind == RESTORED.name)
     });
     for (key, finding) in kept {
@@ -340,7 +340,7 @@ fn import_snapshot(
     }
     remove_old_nodes(state, context, snapshot.nodes, gone);
     let has_newer_backups = state.level >= CATALOG_LEVEL
-        && state.points.values().any(|point| point.committed > last_commit_time);
+        && state.backups.values().any(|backup| backup.committed > last_commit_time);
     crate::handlers::fleet::time::correct_imported_backups(state);
     let finding = FindingHandle::new(&RESTORED, FindingScope::Fleet, generation);
     if keep_in_bucket {
@@ -429,7 +429,7 @@ impl State {
 
     /// Returns a copy of the state whose sequence numbers, once restored, start `steps` steps later
     /// than they otherwise would.
-    pub fn with_later_points(&self, steps: u64) -> Self {
+    pub fn with_later_backups(&self, steps: u64) -> Self {
         let later = |row: &Cluster| {
             let issued = row.sequence_floor.max(row.head.sequence).get();
             let floor = issued.saturating_add(steps.saturating_mul(SEQUENCE_STEP));

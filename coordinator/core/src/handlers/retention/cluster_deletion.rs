@@ -23,10 +23,10 @@ pub(crate) fn delete_cluster(
     cluster: &ClusterId,
 ) {
     leases::supersede_uploads(state, context, cluster);
-    let points: Vec<(ClusterId, Sequence)> =
-        state.points(cluster).map(|point| (*cluster, point.sequence)).collect();
-    for point in points {
-        state.points.remove(&point);
+    let backups: Vec<(ClusterId, Sequence)> =
+        state.backups(cluster).map(|backup| (*cluster, backup.sequence)).collect();
+    for backup in backups {
+        state.backups.remove(&backup);
     }
     // Bundles are never shared between clusters.
     let bundles: Vec<BundleId> = state

@@ -5,7 +5,7 @@
 
 use proto_types::{ClusterId, LogTime};
 
-use crate::command::HoldPoint;
+use crate::command::HoldBackup;
 use crate::handlers::context::ApplyContext;
 use crate::levels::RETENTION_LEVEL;
 use crate::limits::{HOLD_MS_MAX, HOLDS_PER_CLUSTER_MAX};
@@ -18,12 +18,12 @@ pub(crate) fn hold(
     state: &mut State,
     context: &ApplyContext<'_>,
     sender: Option<&AuditSender>,
-    command: HoldPoint,
+    command: HoldBackup,
 ) -> Result<Outcome, Refusal> {
-    let HoldPoint { cluster, sequence, until } = command;
+    let HoldBackup { cluster, sequence, until } = command;
     require_cluster(state, &cluster)?;
-    if state.point(&cluster, sequence).is_none() {
-        return Err(Refusal::PointUnknown { cluster, sequence });
+    if state.backup(&cluster, sequence).is_none() {
+        return Err(Refusal::BackupUnknown { cluster, sequence });
     }
     let now = context.now;
     if until <= now || until.millis_since(now) > HOLD_MS_MAX {
@@ -31,9 +31,9 @@ pub(crate) fn hold(
     }
     let key = (cluster, sequence);
     if let Some(stands) = state.holds.get(&key).filter(|hold| hold.until >= until) {
-        return Ok(Outcome::PointHeld { until: stands.until });
+        return Ok(Outcome::BackupHeld { until: stands.until });
     }
-    let last_backup = state.newest_point(&cluster).map_or(now, |point| point.committed);
+    let last_backup = state.newest_backup(&cluster).map_or(now, |backup| backup.committed);
     let still_keeps = |hold: &Hold| state.level >= RETENTION_LEVEL && hold.outlasts(last_backup);
     let over: Vec<_> = state
         .holds_of(&cluster)
@@ -48,11 +48,11 @@ pub(crate) fn hold(
         check_limit(Limit::Holds, have, HOLDS_PER_CLUSTER_MAX)?;
     }
     let by = match sender.map(|sender| &sender.actor) {
-        Some(Actor::Operator { name, .. }) => name.clone(),
+        Some(Actor::User { name, .. }) => name.clone(),
         _ => String::new(),
     };
     state.holds.insert(key, Hold { until, by, since: now });
-    Ok(Outcome::PointHeld { until })
+    Ok(Outcome::BackupHeld { until })
 }
 
 /// Rejects the operation while any backup of the cluster is held. A deletion is checked when it is

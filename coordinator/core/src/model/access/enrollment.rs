@@ -18,7 +18,7 @@ pub enum PrincipalId {
     /// The agents of a cluster.
     Agent(ClusterId),
     /// A user.
-    Operator(String),
+    User(String),
 }
 
 /// The certificate state of a principal.
@@ -33,7 +33,7 @@ pub struct PrincipalRow {
     /// Expiry time of that certificate, or zero if none is recorded.
     pub ends: LogTime,
     /// For a user, the role granted at enrollment.
-    pub role: Option<OperatorRole>,
+    pub role: Option<UserRole>,
     /// The last enrollment, used to answer a retry.
     pub enrolled: Option<EnrollmentRecord>,
 }
@@ -71,9 +71,9 @@ pub enum EnrollGrant {
         again: bool,
     },
     /// A user.
-    Operator {
+    User {
         name: String,
-        role: OperatorRole,
+        role: UserRole,
         /// Whether the user is already enrolled. If so, redeeming the token revokes the existing
         /// certificates.
         again: bool,
@@ -142,7 +142,7 @@ pub struct PendingEnrollment {
 
 /// The role that a user's certificate grants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum OperatorRole {
+pub enum UserRole {
     /// Has read-only access.
     Viewer,
     /// Can back up and restore.
@@ -151,7 +151,7 @@ pub enum OperatorRole {
     Admin,
 }
 
-impl OperatorRole {
+impl UserRole {
     /// Returns the role name as it appears in certificates.
     pub const fn as_str(self) -> &'static str {
         match self {

@@ -33,7 +33,7 @@ pub struct BundleRow {
     /// Nodes that have the bundle on stable storage, according to their latest reports.
     pub holders: BTreeSet<NodeId>,
     /// Number of backups that require the bundle.
-    pub points: u64,
+    pub backups: u64,
     /// The generation of the bundle's object, if it is in the bucket.
     pub object: Option<LogIndex>,
     /// Whether the bundle was inline in its commit's log entry, so that Raft guarantees a quorum

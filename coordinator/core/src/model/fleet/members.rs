@@ -55,7 +55,7 @@ pub struct ForcedRecoveryRow {
     /// Number of required bundles that had no copy after the recovery.
     pub lost_bundles: u64,
     /// Number of backups that required one of those bundles.
-    pub lost_points: u64,
+    pub lost_backups: u64,
 }
 
 /// A voter change in progress.

@@ -111,7 +111,7 @@ impl RetentionRuleSet {
 
     /// Returns the maximum number of backups that these rules keep for a constantly changing
     /// cluster, excluding protected backups.
-    pub fn max_points(&self) -> u64 {
+    pub fn max_backups(&self) -> u64 {
         let newest = self
             .get(RetentionRule::Last)
             .max(self.get(RetentionRule::Within) / MIN_BACKUP_INTERVAL_SECS + 1);

@@ -46,11 +46,11 @@ impl State {
         let agents = self.clusters.keys().map(|cluster| PrincipalId::Agent(*cluster));
         let agents =
             agents.filter(|party| !self.principal(party).is_some_and(|row| row.is_revoked()));
-        let operators = self.principals.iter().filter(move |(party, row)| {
-            matches!(party, PrincipalId::Operator(_)) && !row.is_revoked() && row.ends > now
+        let users = self.principals.iter().filter(move |(party, row)| {
+            matches!(party, PrincipalId::User(_)) && !row.is_revoked() && row.ends > now
         });
-        let operators = operators.filter(|(party, _)| !self.is_sso_principal(party));
-        let all = agents.chain(operators.map(|(party, _)| party.clone()));
+        let users = users.filter(|(party, _)| !self.is_sso_principal(party));
+        let all = agents.chain(users.map(|(party, _)| party.clone()));
         all.filter(|party| self.authority_overlaps() && !self.ca_rotation.moved.contains(party))
     }
 }

@@ -28,7 +28,7 @@ impl State {
         generation: u32,
     ) -> Result<Option<&Arc<ClusterLimit>>, Refusal> {
         if generation >= LIMITED_GENERATION_MIN || self.is_sso_user(user) {
-            let row = self.principal(&PrincipalId::Operator(user.to_owned()));
+            let row = self.principal(&PrincipalId::User(user.to_owned()));
             // Each enrollment sets `least`. A snapshot restore advances `issued`, so it proves nothing.
             if row.is_none_or(|row| row.least < generation) {
                 return Err(Refusal::EnrollmentUnknown);
@@ -62,7 +62,7 @@ impl State {
             reads,
             pending_changes,
             erasures: OrdMap::new(),
-            enrol_tokens: OrdMap::new(),
+            enroll_tokens: OrdMap::new(),
             join_tokens: OrdMap::new(),
             enrollments: OrdMap::new(),
             ..self.clone()

@@ -59,12 +59,12 @@ impl State {
     /// Returns all stored enrollment tokens by the SHA-256 hash of their secret, including used and
     /// expired ones.
     pub fn enroll_tokens(&self) -> impl Iterator<Item = (&[u8; 32], &EnrollToken)> {
-        self.enrol_tokens.iter().map(|(hash, token)| (hash, token.as_ref()))
+        self.enroll_tokens.iter().map(|(hash, token)| (hash, token.as_ref()))
     }
 
     /// Returns the enrollment token with this hash.
     pub fn enroll_token(&self, hash: &[u8; 32]) -> Option<&EnrollToken> {
-        self.enrol_tokens.get(hash).map(AsRef::as_ref)
+        self.enroll_tokens.get(hash).map(AsRef::as_ref)
     }
 
     /// Returns the creator to record for a token, or `other` if the sender is not a user.
@@ -75,9 +75,9 @@ impl State {
     ) -> Result<String, Refusal> {
         match sender.map(|sender| &sender.actor) {
             _ if self.level < OFFBOARDING_LEVEL => Ok(String::new()),
-            Some(Actor::Operator { name, .. }) => {
+            Some(Actor::User { name, .. }) => {
                 // The user may have been revoked while the request was on its way.
-                let row = self.principal(&PrincipalId::Operator(name.clone()));
+                let row = self.principal(&PrincipalId::User(name.clone()));
                 if row.is_some_and(PrincipalRow::is_revoked) {
                     Err(Refusal::CertificateVoid)
                 } else {
@@ -98,8 +98,8 @@ impl State {
 
     /// Revokes the matching tokens. Their rows stay, so that the audit log attributes later attempts.
     pub(crate) fn end_tokens(&mut self, matches: impl Fn(&EnrollToken) -> bool) {
-        for (hash, token) in self.enrol_tokens.clone().iter().filter(|(_, token)| matches(token)) {
-            self.enrol_tokens
+        for (hash, token) in self.enroll_tokens.clone().iter().filter(|(_, token)| matches(token)) {
+            self.enroll_tokens
                 .insert(*hash, EnrollToken { left: 0, ..token.as_ref().clone() }.into());
         }
     }

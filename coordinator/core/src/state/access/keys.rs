@@ -93,11 +93,11 @@ impl State {
     ) -> Vec<(BundleId, proto_types::Sequence)> {
         let newest = current_key_generation(self);
         let mut found: Vec<(BundleId, proto_types::Sequence)> = Vec::new();
-        for point in self.points(cluster) {
+        for backup in self.backups(cluster) {
             let needs_rewrap =
-                self.bundle(&point.wraps).is_some_and(|row| row.facts.recovery < newest);
-            if needs_rewrap && !found.iter().any(|(id, _)| *id == point.key_bundle) {
-                found.push((point.key_bundle, point.sequence));
+                self.bundle(&backup.wraps).is_some_and(|row| row.facts.recovery < newest);
+            if needs_rewrap && !found.iter().any(|(id, _)| *id == backup.key_bundle) {
+                found.push((backup.key_bundle, backup.sequence));
             }
         }
         found

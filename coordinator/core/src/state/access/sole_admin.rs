@@ -6,7 +6,7 @@
 
 use proto_types::LogTime;
 
-use crate::model::{OperatorRole, PrincipalId, PrincipalRow};
+use crate::model::{PrincipalId, PrincipalRow, UserRole};
 use crate::state::State;
 
 /// Returns whether the row belongs to the first admin, who was created with the fleet's files.
@@ -20,7 +20,7 @@ pub(crate) fn is_first_admin(row: &PrincipalRow) -> bool {
 /// Returns whether the user is or could be an admin. The role of a user who never enrolled is
 /// unknown.
 pub(crate) fn may_be_admin(row: &PrincipalRow) -> bool {
-    row.role.is_none_or(|role| role == OperatorRole::Admin)
+    row.role.is_none_or(|role| role == UserRole::Admin)
 }
 
 impl State {
@@ -35,12 +35,12 @@ impl State {
             return None;
         }
         let mut since = self.retention.demoted;
-        let is_listed = self.principal(&PrincipalId::Operator(name.to_owned())).is_some();
+        let is_listed = self.principal(&PrincipalId::User(name.to_owned())).is_some();
         let mut knows_founder = self.retention.knows_founder || !is_listed;
-        let users = self.principals.range(PrincipalId::Operator(String::new())..);
+        let users = self.principals.range(PrincipalId::User(String::new())..);
         for (party, row) in users.filter(|(party, _)| !self.is_sso_principal(party)) {
             knows_founder |= is_first_admin(row);
-            let is_he = matches!(party, PrincipalId::Operator(other) if other == name);
+            let is_he = matches!(party, PrincipalId::User(other) if other == name);
             let until = match row.is_revoked() {
                 true => Some(row.since),
                 false => Some(row.ends).filter(|ends| *ends != LogTime::ZERO && *ends <= now),

@@ -14,7 +14,7 @@ impl State {
 
     /// Returns whether a principal is an SSO user.
     pub(crate) fn is_sso_principal(&self, party: &PrincipalId) -> bool {
-        matches!(party, PrincipalId::Operator(name) if self.is_sso_user(name))
+        matches!(party, PrincipalId::User(name) if self.is_sso_user(name))
     }
 
     /// Returns whether an earlier state could have undone the revocation of a grant or an SSO user.

@@ -50,7 +50,7 @@ impl State {
         match key.scope {
             _ if held.len() <= HELD_PER_FINDING_MAX => {}
             FindingScope::Cluster(id) if self.level >= LOSS_LEVEL => {
-                held.retain(|sequence| self.point(&id, *sequence).is_some());
+                held.retain(|sequence| self.backup(&id, *sequence).is_some());
             }
             _ => held.truncate(HELD_PER_FINDING_MAX),
         }

@@ -22,7 +22,7 @@ impl State {
     /// Returns whether the fleet is new enough for a coordinator to set its initial policies.
     pub fn accepts_initial_policies(&self) -> bool {
         self.active_policies().is_none()
-            && self.points.is_empty()
+            && self.backups.is_empty()
             && self.fleet().is_some_and(|fleet| fleet.generation == 0)
     }
 

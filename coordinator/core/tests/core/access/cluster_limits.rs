@@ -1,12 +1,12 @@
 //! Tests for users' cluster limits.
 
 use coordinator_core::{
-    ACCESS_LEVEL, AccessProblem, ClusterLimit, Command, EnrollGrant, Field, OperatorRole, Outcome,
-    PolicySelectorTerm, PrincipalId, RaiseLevel, Refusal, SetClusterLimit, State,
+    ACCESS_LEVEL, AccessProblem, ClusterLimit, Command, EnrollGrant, Field, Outcome,
+    PolicySelectorTerm, PrincipalId, RaiseLevel, Refusal, SetClusterLimit, State, UserRole,
 };
 use proto_types::LogTime;
 
-use crate::access::enrollment::{self, create, redeem_as_operator, renew, revoke};
+use crate::access::enrollment::{self, create, redeem_as_user, renew, revoke};
 use crate::access::grants::{admin, assert_round_trip, audit_lines, restore, send};
 use crate::scenario::{CoreTestWorld, init_fleet};
 
@@ -29,7 +29,7 @@ fn set_unlisted(user: &str) -> Command {
 }
 
 fn user(name: &str) -> PrincipalId {
-    PrincipalId::Operator(name.to_owned())
+    PrincipalId::User(name.to_owned())
 }
 
 fn world() -> CoreTestWorld {
@@ -40,12 +40,12 @@ fn world() -> CoreTestWorld {
 
 /// Enrolls Bob as `user add` does, and returns the generation of his certificate.
 fn enroll_bob(world: &mut CoreTestWorld, token: u8, limit: Option<ClusterLimit>) -> u32 {
-    let (name, role) = ("bob".to_owned(), OperatorRole::Admin);
-    world.ok(create(token, EnrollGrant::Operator { name, role, again: true }));
+    let (name, role) = ("bob".to_owned(), UserRole::Admin);
+    world.ok(create(token, EnrollGrant::User { name, role, again: true }));
     if limit.is_some() {
         assert_eq!(admin(world, "ann", set("bob", limit)), Outcome::ClusterLimitSet);
     }
-    match world.ok(redeem_as_operator(token, [token; 32])) {
+    match world.ok(redeem_as_user(token, [token; 32])) {
         Outcome::Enrolled { generation, .. } => generation,
         other => panic!("{other:?}"),
     }
@@ -143,7 +143,7 @@ fn one_admin_always_stays_unlimited() {
     for command in [set_unlisted("ann"), set("bob", None), revoke(user("ann"))] {
         assert_eq!(admin(&mut world, "bob", command), denied);
     }
-    assert_eq!(send(&mut world, ("eve", OperatorRole::Operator), set("bob", None)), denied);
+    assert_eq!(send(&mut world, ("eve", UserRole::Operator), set("bob", None)), denied);
     world.ok(revoke(user("eve")));
     let outcome = admin(&mut world, "eve", set_unlisted("ann"));
     assert_eq!(outcome, Outcome::Refused(Refusal::CertificateVoid));

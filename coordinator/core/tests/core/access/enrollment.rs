@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use coordinator_core::{
-    Actor, AuditSender, Command, CreateEnrolToken, DecideEnrolment, EnrollGrant, EnrollmentStatus,
-    OperatorRole, Outcome, PrincipalId, RaiseLevel, RecordCertificate, RecordClusterUids,
-    RedeemEnrolToken, Refusal, RegisterCluster, Request, RevokeParty, SetAuthority, State, limits,
+    Actor, AuditSender, Command, CreateEnrollToken, DecideEnrollment, EnrollGrant,
+    EnrollmentStatus, Outcome, PrincipalId, RaiseLevel, RecordCertificate, RecordClusterUids,
+    RedeemEnrollToken, Refusal, RegisterCluster, Request, RevokeParty, SetAuthority, State,
+    UserRole, limits,
 };
 use proto_types::{ClusterId, Code, Level, LogTime, NodeId, SigningPublicKey};
 
@@ -35,25 +36,25 @@ pub(crate) fn cluster_grant(n: u8, again: bool) -> EnrollGrant {
     EnrollGrant::Cluster { cluster: cluster(n), name, labels, again }
 }
 
-fn ann_grant(role: OperatorRole, again: bool) -> EnrollGrant {
-    EnrollGrant::Operator { name: "ann".to_owned(), role, again }
+fn ann_grant(role: UserRole, again: bool) -> EnrollGrant {
+    EnrollGrant::User { name: "ann".to_owned(), role, again }
 }
 
-fn token(number: u8, grant: EnrollGrant) -> CreateEnrolToken {
+fn token(number: u8, grant: EnrollGrant) -> CreateEnrollToken {
     let count = if matches!(grant, EnrollGrant::Clusters { .. }) { 2 } else { 1 };
-    CreateEnrolToken { token: [number; 32], grant, count, ttl_ms: HOUR_MS }
+    CreateEnrollToken { token: [number; 32], grant, count, ttl_ms: HOUR_MS }
 }
 
 pub(crate) fn create(number: u8, grant: EnrollGrant) -> Command {
-    Command::CreateEnrolToken(Box::new(token(number, grant)))
+    Command::CreateEnrollToken(Box::new(token(number, grant)))
 }
 
 fn signing(n: u8) -> SigningPublicKey {
     public_key(&signing_key(n))
 }
 
-fn redeem(number: u8, key: [u8; 32], signing_key: SigningPublicKey) -> RedeemEnrolToken {
-    RedeemEnrolToken {
+fn redeem(number: u8, key: [u8; 32], signing_key: SigningPublicKey) -> RedeemEnrollToken {
+    RedeemEnrollToken {
         token: [number; 32],
         key,
         name: String::new(),
@@ -65,20 +66,20 @@ fn redeem(number: u8, key: [u8; 32], signing_key: SigningPublicKey) -> RedeemEnr
 }
 
 pub(crate) fn redeem_as_agent(number: u8, key: [u8; 32], n: u8) -> Command {
-    Command::RedeemEnrolToken(Box::new(redeem(number, key, signing(n))))
+    Command::RedeemEnrollToken(Box::new(redeem(number, key, signing(n))))
 }
 
-pub(crate) fn redeem_as_operator(number: u8, key: [u8; 32]) -> Command {
-    Command::RedeemEnrolToken(Box::new(redeem(number, key, SigningPublicKey::ZERO)))
+pub(crate) fn redeem_as_user(number: u8, key: [u8; 32]) -> Command {
+    Command::RedeemEnrollToken(Box::new(redeem(number, key, SigningPublicKey::ZERO)))
 }
 
-pub(crate) fn shared_token_redemption(number: u8, key: [u8; 32], n: u8) -> RedeemEnrolToken {
+pub(crate) fn shared_token_redemption(number: u8, key: [u8; 32], n: u8) -> RedeemEnrollToken {
     let name = register_cluster(n).name;
-    RedeemEnrolToken { name, candidate: cluster(n), ..redeem(number, key, signing(n)) }
+    RedeemEnrollToken { name, candidate: cluster(n), ..redeem(number, key, signing(n)) }
 }
 
 pub(crate) fn redeem_shared_token(number: u8, key: [u8; 32], n: u8) -> Command {
-    Command::RedeemEnrolToken(Box::new(shared_token_redemption(number, key, n)))
+    Command::RedeemEnrollToken(Box::new(shared_token_redemption(number, key, n)))
 }
 
 pub(crate) fn agent(n: u8) -> PrincipalId {
@@ -86,7 +87,7 @@ pub(crate) fn agent(n: u8) -> PrincipalId {
 }
 
 fn ann() -> PrincipalId {
-    PrincipalId::Operator("ann".to_owned())
+    PrincipalId::User("ann".to_owned())
 }
 
 pub(crate) fn revoke(party: PrincipalId) -> Command {
@@ -98,7 +99,7 @@ pub(crate) fn renew(party: PrincipalId, generation: u32, ends: LogTime) -> Comma
 }
 
 pub(crate) fn decide(n: u8, approve: bool) -> Command {
-    Command::DecideEnrolment(DecideEnrolment { cluster: cluster(n), approve })
+    Command::DecideEnrollment(DecideEnrollment { cluster: cluster(n), approve })
 }
 
 pub(crate) fn enrolled(n: u8, generation: u32) -> Outcome {
@@ -113,11 +114,11 @@ pub(crate) fn commands() -> Vec<(&'static str, Command)> {
     vec![
         ("create_enrol_token", create(1, cluster_grant(2, false))),
         ("create_enrol_token-again", create(1, cluster_grant(1, true))),
-        ("create_enrol_token-operator", create(2, ann_grant(OperatorRole::Admin, true))),
+        ("create_enrol_token-operator", create(2, ann_grant(UserRole::Admin, true))),
         ("create_enrol_token-many", create(3, many)),
         ("redeem_enrol_token", redeem_as_agent(1, KEY, 2)),
-        ("redeem_enrol_token-operator", redeem_as_operator(2, KEY)),
-        ("redeem_enrol_token-many", Command::RedeemEnrolToken(Box::new(of_kubernetes))),
+        ("redeem_enrol_token-operator", redeem_as_user(2, KEY)),
+        ("redeem_enrol_token-many", Command::RedeemEnrollToken(Box::new(of_kubernetes))),
         (
             "record_certificate",
             renew(PrincipalId::Coordinator(NodeId::new(2)), 0, CERTIFICATE_EXPIRY),
@@ -136,8 +137,8 @@ pub(crate) fn state() -> State {
     let many = EnrollGrant::Clusters { labels: labels(), auto_approve: false };
     world.ok(create(1, cluster_grant(2, false)));
     world.ok(redeem_as_agent(1, KEY, 2));
-    world.ok(create(2, ann_grant(OperatorRole::Viewer, false)));
-    world.ok(redeem_as_operator(2, KEY));
+    world.ok(create(2, ann_grant(UserRole::Viewer, false)));
+    world.ok(redeem_as_user(2, KEY));
     world.ok(revoke(ann()));
     world.ok(renew(PrincipalId::Coordinator(NodeId::new(2)), 0, CERTIFICATE_EXPIRY));
     world.ok(create(3, many));
@@ -151,11 +152,11 @@ pub(crate) fn state() -> State {
 fn enroll_registers_cluster_once_for_one_key() {
     let mut world = world();
     let expires = LogTime::from_millis(world.now_ms + HOUR_MS);
-    let made = Outcome::EnrolTokenCreated { cluster: Some(cluster(2)), expires };
+    let made = Outcome::EnrollTokenCreated { cluster: Some(cluster(2)), expires };
     assert_eq!(world.ok(create(1, cluster_grant(2, false))), made);
     assert_eq!(world.ok(create(1, cluster_grant(2, false))), made, "the same again");
     assert!(world.state.cluster(&cluster(2)).is_none(), "nothing before the agent comes");
-    let refused = Refusal::EnrolTokenRefused;
+    let refused = Refusal::EnrollTokenRefused;
     assert_eq!(world.refused(redeem_as_agent(7, KEY, 2)), refused, "guessed");
     assert_eq!(world.ok(redeem_as_agent(1, KEY, 2)), enrolled(2, 1));
     let row = world.state.cluster(&cluster(2)).unwrap();
@@ -197,7 +198,7 @@ fn enroll_again_keeps_cluster_and_revokes_old_certificates() {
     // A new token replaces an unredeemed one.
     world.ok(create(3, cluster_grant(1, true)));
     world.ok(create(4, cluster_grant(1, true)));
-    assert_eq!(world.refused(redeem_as_agent(3, KEY, 1)), Refusal::EnrolTokenRefused);
+    assert_eq!(world.refused(redeem_as_agent(3, KEY, 1)), Refusal::EnrollTokenRefused);
     assert_eq!(world.ok(redeem_as_agent(4, KEY, 1)), enrolled(1, 3));
 }
 
@@ -208,11 +209,11 @@ fn enroll_tokens_expire_and_are_validated() {
     world.now_ms += HOUR_MS - 1;
     assert_eq!(world.clone().ok(redeem_as_agent(1, KEY, 2)), enrolled(2, 1));
     world.now_ms += 1;
-    assert_eq!(world.refused(redeem_as_agent(1, KEY, 2)), Refusal::EnrolTokenRefused);
+    assert_eq!(world.refused(redeem_as_agent(1, KEY, 2)), Refusal::EnrollTokenRefused);
     world.ok(create(2, cluster_grant(2, false)));
     assert_eq!(world.state.enroll_tokens().count(), 1, "those that are over are forgotten");
     let many = || token(9, EnrollGrant::Clusters { labels: labels(), auto_approve: false });
-    let spoil: [fn(&mut CreateEnrolToken); 7] = [
+    let spoil: [fn(&mut CreateEnrollToken); 7] = [
         |token| token.ttl_ms = 0,
         |token| token.ttl_ms = limits::ENROLL_TOKEN_TTL_MS_MAX + 1,
         |token| token.count = 0,
@@ -226,14 +227,14 @@ fn enroll_tokens_expire_and_are_validated() {
         |token| token.grant = cluster_grant(2, false),
         |token| {
             token.count = 1;
-            let role = OperatorRole::Viewer;
-            token.grant = EnrollGrant::Operator { name: "No!".to_owned(), role, again: false };
+            let role = UserRole::Viewer;
+            token.grant = EnrollGrant::User { name: "No!".to_owned(), role, again: false };
         },
     ];
     for (at, spoil) in spoil.into_iter().enumerate() {
         let mut bad = many();
         spoil(&mut bad);
-        let refused = world.refused(Command::CreateEnrolToken(Box::new(bad)));
+        let refused = world.refused(Command::CreateEnrollToken(Box::new(bad)));
         assert_eq!(refused.code(), Code::InvalidArgument, "{at}: {refused}");
     }
     let mut without = CoreTestWorld::new();
@@ -243,15 +244,15 @@ fn enroll_tokens_expire_and_are_validated() {
 #[test]
 fn enroll_user_again_replaces_role() {
     let mut world = world();
-    world.ok(create(1, ann_grant(OperatorRole::Admin, false)));
+    world.ok(create(1, ann_grant(UserRole::Admin, false)));
     let done = |generation| Outcome::Enrolled { cluster: None, generation };
-    assert_eq!(world.ok(redeem_as_operator(1, KEY)), done(1));
-    assert_eq!(world.state.principal(&ann()).unwrap().role, Some(OperatorRole::Admin));
-    let taken = world.refused(create(2, ann_grant(OperatorRole::Viewer, false)));
+    assert_eq!(world.ok(redeem_as_user(1, KEY)), done(1));
+    assert_eq!(world.state.principal(&ann()).unwrap().role, Some(UserRole::Admin));
+    let taken = world.refused(create(2, ann_grant(UserRole::Viewer, false)));
     assert_eq!(taken, Refusal::AlreadyEnrolled { name: "ann".to_owned() });
-    world.ok(create(2, ann_grant(OperatorRole::Viewer, true)));
-    assert_eq!(world.ok(redeem_as_operator(2, OTHER_KEY)), done(2));
-    assert_eq!(world.state.principal(&ann()).unwrap().role, Some(OperatorRole::Viewer));
+    world.ok(create(2, ann_grant(UserRole::Viewer, true)));
+    assert_eq!(world.ok(redeem_as_user(2, OTHER_KEY)), done(2));
+    assert_eq!(world.state.principal(&ann()).unwrap().role, Some(UserRole::Viewer));
     assert!(
         world.state.is_certificate_revoked(&ann(), 1),
         "the admin's certificate does not outlive it"
@@ -259,11 +260,11 @@ fn enroll_user_again_replaces_role() {
     let now = LogTime::from_millis(world.now_ms);
     let found = world.state.enrollment_status(&[1; 32], &KEY, now);
     assert_eq!(found, None, "the first token's enrollment is removed");
-    assert_eq!(world.refused(redeem_as_operator(1, KEY)), Refusal::EnrolTokenRefused);
+    assert_eq!(world.refused(redeem_as_user(1, KEY)), Refusal::EnrollTokenRefused);
     world.ok(revoke(ann()));
-    assert_eq!(world.refused(redeem_as_operator(2, OTHER_KEY)), Refusal::EnrolTokenRefused);
-    world.ok(create(3, ann_grant(OperatorRole::Operator, false)));
-    assert_eq!(world.ok(redeem_as_operator(3, KEY)), done(3), "a revoked name is free");
+    assert_eq!(world.refused(redeem_as_user(2, OTHER_KEY)), Refusal::EnrollTokenRefused);
+    world.ok(create(3, ann_grant(UserRole::Operator, false)));
+    assert_eq!(world.ok(redeem_as_user(3, KEY)), done(3), "a revoked name is free");
     assert!(
         world.state.is_certificate_revoked(&ann(), 2)
             && !world.state.is_certificate_revoked(&ann(), 3)
@@ -282,7 +283,7 @@ fn revoke_invalidates_certificates_and_unredeemed_tokens() {
     world.ok(create(1, cluster_grant(1, true)));
     assert_eq!(world.ok(revoke(agent(1))), Outcome::PartyRevoked { was_known: true });
     assert!(world.state.is_certificate_revoked(&agent(1), 0));
-    assert_eq!(world.refused(redeem_as_agent(1, KEY, 1)), Refusal::EnrolTokenRefused);
+    assert_eq!(world.refused(redeem_as_agent(1, KEY, 1)), Refusal::EnrollTokenRefused);
     assert_eq!(world.refused(renew(agent(1), 0, CERTIFICATE_EXPIRY)), Refusal::CertificateVoid);
     let row = world.state.principal(&agent(1)).unwrap().clone();
     assert!(row.is_revoked() && row.ends == LogTime::ZERO);
@@ -303,13 +304,13 @@ fn revoke_invalidates_certificates_and_unredeemed_tokens() {
 #[test]
 fn revoke_of_own_certificate_is_rejected() {
     let mut world = world();
-    let actor = Actor::Operator { name: "ann".to_owned(), role: OperatorRole::Admin };
+    let actor = Actor::User { name: "ann".to_owned(), role: UserRole::Admin };
     let sender = Some(AuditSender { actor, certificate: None, via: NodeId::new(1) });
     let own = Request { sender, ..world.request(revoke(ann())) };
     let outcome = world.apply(&own).outcome;
     assert_eq!(outcome, Outcome::Refused(Refusal::OwnCertificate));
     assert!(!world.state.is_certificate_revoked(&ann(), 0));
-    let other = PrincipalId::Operator("bob".to_owned());
+    let other = PrincipalId::User("bob".to_owned());
     let request = Request { command: revoke(other.clone()), ..own };
     assert_eq!(world.apply(&request).outcome.refusal(), None);
     assert!(world.state.is_certificate_revoked(&other, 0));
@@ -339,34 +340,34 @@ fn renewals_are_recorded_for_valid_principals() {
 fn agents_sharing_token_need_approval_and_respect_count() {
     let mut world = world();
     world.ok(create(3, EnrollGrant::Clusters { labels: labels(), auto_approve: false }));
-    let pending = |n| Outcome::EnrolmentPending { cluster: cluster(n) };
+    let pending = |n| Outcome::EnrollmentPending { cluster: cluster(n) };
     assert_eq!(world.ok(redeem_shared_token(3, KEY, 3)), pending(3));
     let mut repeat = shared_token_redemption(3, KEY, 3);
     repeat.candidate = cluster(66);
-    assert_eq!(world.ok(Command::RedeemEnrolToken(Box::new(repeat))), pending(3), "asked again");
+    assert_eq!(world.ok(Command::RedeemEnrollToken(Box::new(repeat))), pending(3), "asked again");
     // The name of an existing or pending cluster is rejected without consuming the token.
     for n in [1, 3] {
         let mut taken = shared_token_redemption(3, OTHER_KEY, n);
         taken.candidate = cluster(50 + n);
-        let refused = world.refused(Command::RedeemEnrolToken(Box::new(taken)));
+        let refused = world.refused(Command::RedeemEnrollToken(Box::new(taken)));
         assert_eq!(refused.code(), Code::AlreadyExists, "{refused}");
     }
     assert_eq!(world.ok(redeem_shared_token(3, OTHER_KEY, 4)), pending(4));
     assert_eq!(
         world.refused(redeem_shared_token(3, [7; 32], 5)),
-        Refusal::EnrolTokenRefused,
+        Refusal::EnrollTokenRefused,
         "the third of two"
     );
     assert!(world.state.cluster(&cluster(3)).is_none());
-    assert_eq!(world.ok(decide(3, true)), Outcome::EnrolmentDecided { approved: true });
-    assert_eq!(world.ok(decide(3, true)), Outcome::EnrolmentDecided { approved: true });
+    assert_eq!(world.ok(decide(3, true)), Outcome::EnrollmentDecided { approved: true });
+    assert_eq!(world.ok(decide(3, true)), Outcome::EnrollmentDecided { approved: true });
     assert_eq!(world.state.cluster(&cluster(3)).unwrap().labels, labels());
     // An approved agent can fetch its certificate even after the token has expired.
     world.now_ms += HOUR_MS + 1;
     assert_eq!(world.ok(redeem_shared_token(3, KEY, 3)), enrolled(3, 1));
-    assert_eq!(world.refused(redeem_shared_token(3, [7; 32], 3)), Refusal::EnrolTokenRefused);
+    assert_eq!(world.refused(redeem_shared_token(3, [7; 32], 3)), Refusal::EnrollTokenRefused);
     world.now_ms += limits::ENROLL_APPROVED_MS;
-    assert_eq!(world.refused(redeem_shared_token(3, KEY, 3)), Refusal::EnrolTokenRefused);
+    assert_eq!(world.refused(redeem_shared_token(3, KEY, 3)), Refusal::EnrollTokenRefused);
     assert_eq!(world.refused(decide(9, true)).code(), Code::NothingMatches);
 }
 
@@ -375,14 +376,14 @@ fn an_agent_cannot_reuse_token_after_rejection() {
     let mut world = world();
     world.ok(create(3, EnrollGrant::Clusters { labels: labels(), auto_approve: false }));
     world.ok(redeem_shared_token(3, KEY, 3));
-    assert_eq!(world.ok(decide(3, false)), Outcome::EnrolmentDecided { approved: false });
-    assert_eq!(world.refused(redeem_shared_token(3, KEY, 3)), Refusal::EnrolTokenRefused);
+    assert_eq!(world.ok(decide(3, false)), Outcome::EnrollmentDecided { approved: false });
+    assert_eq!(world.refused(redeem_shared_token(3, KEY, 3)), Refusal::EnrollTokenRefused);
     let now = LogTime::from_millis(world.now_ms);
     assert_eq!(world.state.enrollment_status(&[3; 32], &KEY, now), Some(EnrollmentStatus::Refused));
     // Another agent can use the name.
     let mut other = shared_token_redemption(3, OTHER_KEY, 3);
     other.candidate = cluster(4);
-    world.ok(Command::RedeemEnrolToken(Box::new(other)));
+    world.ok(Command::RedeemEnrollToken(Box::new(other)));
     assert_eq!(world.state.pending_enrollments().count(), 2);
 }
 
@@ -428,8 +429,8 @@ fn rebuilt_cluster_keeps_every_uid_from_level_9() {
         world.ok(Command::RaiseLevel(RaiseLevel { to: Level::new(level.into()) }));
         world.ok(create(level, cluster_grant(1, true)));
         let kube_system_uid = Some("rebuilt".to_owned());
-        let again = RedeemEnrolToken { kube_system_uid, ..redeem(level, [level; 32], signing(1)) };
-        world.ok(Command::RedeemEnrolToken(Box::new(again)));
+        let again = RedeemEnrollToken { kube_system_uid, ..redeem(level, [level; 32], signing(1)) };
+        world.ok(Command::RedeemEnrollToken(Box::new(again)));
         assert_eq!(uids(&world.state), expected, "level {level}");
     }
     world.ok(record_uids(&["moved", "rebuilt", "moved"]));

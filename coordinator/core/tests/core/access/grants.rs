@@ -3,9 +3,9 @@
 use coordinator_core::{
     ACCESS_LEVEL, AccessProblem, AccessRecord, AccessRecordName, AccessSubject, Actor,
     AppendAccessEntry, AuditSender, Command, DecideChange, Field, FleetRecord, InitFleet,
-    KeyEnvelope, KeyPackage, Limit, OperatorRole, Outcome, PendingChange, PerformChange,
-    PrincipalId, PublishReadKeys, RaiseLevel, RecordName, Refusal, RegisterPersonalKey, Request,
-    RequestChange, ShareReadKeys, State, codec, limits,
+    KeyEnvelope, KeyPackage, Limit, Outcome, PendingChange, PerformChange, PrincipalId,
+    PublishReadKeys, RaiseLevel, RecordName, Refusal, RegisterPersonalKey, Request, RequestChange,
+    ShareReadKeys, State, UserRole, codec, limits,
 };
 use ed25519_dalek::Signer;
 use proto_types::access::{
@@ -111,16 +111,16 @@ pub(crate) fn register_key(n: u8) -> Command {
 /// Applies a command that a user sent.
 pub(crate) fn send(
     world: &mut CoreTestWorld,
-    (name, role): (&str, OperatorRole),
+    (name, role): (&str, UserRole),
     command: Command,
 ) -> Outcome {
-    let actor = Actor::Operator { name: name.to_owned(), role };
+    let actor = Actor::User { name: name.to_owned(), role };
     let sender = Some(AuditSender { actor, certificate: None, via: NodeId::new(1) });
     world.apply(&Request { sender, ..world.request(command) }).outcome
 }
 
 pub(crate) fn admin(world: &mut CoreTestWorld, name: &str, command: Command) -> Outcome {
-    send(world, (name, OperatorRole::Admin), command)
+    send(world, (name, UserRole::Admin), command)
 }
 
 /// Returns the action and text of each audit entry.
@@ -327,7 +327,7 @@ fn invariant_e1_only_active_agent_publishes_read_keys() {
 #[test]
 fn only_readers_and_admins_share_with_granted_keys() {
     let mut world = world();
-    let eve = ("eve", OperatorRole::Viewer);
+    let eve = ("eve", UserRole::Viewer);
     let refused = |problem: AccessProblem| Outcome::Refused(problem.into());
     assert_eq!(send(&mut world, eve, share(2, BOB, b"k")), refused(AccessProblem::ReaderNeeded));
     assert_eq!(admin(&mut world, "ann", share(2, EVE, b"k")), refused(AccessProblem::NoGrant));
@@ -402,7 +402,7 @@ fn access_changes_are_audited_except_publications() {
 #[test]
 fn revoked_users_and_deleted_clusters_lose_their_rows() {
     let mut world = CoreTestWorld { state: state(), ..world() };
-    world.ok(revoke(PrincipalId::Operator("bob".to_owned())));
+    world.ok(revoke(PrincipalId::User("bob".to_owned())));
     let outcome = admin(&mut world, "bob", register_key(BOB));
     assert_eq!(outcome, Outcome::Refused(Refusal::CertificateVoid));
     assert_eq!(world.state.personal_keys().count(), 0);

@@ -3,8 +3,8 @@
 
 use coordinator_core::{
     ATTESTATION_VALIDITY_MS, AddedBundle, ApproveLineage, AttestShare, BeginLineage, Command,
-    CommitContent, FindingScope, HeaderField, KeyOrders, KeysCommand, KeysProblem, OrderKeys,
-    Outcome, PerformChange, ProofState, RaiseLevel, RecordKeys, RecoveryPublicKey, Refusal,
+    CommitContent, Completeness, FindingScope, HeaderField, KeyOrders, KeysCommand, KeysProblem,
+    OrderKeys, Outcome, PerformChange, RaiseLevel, RecordKeys, RecoveryPublicKey, Refusal,
     ReplaceWraps, RotateRecovery, SnapshotRow, State, codec,
 };
 use ed25519_dalek::{Signer, SigningKey};
@@ -187,11 +187,11 @@ fn key_rotation_finishes_after_all_keys_are_rewrapped() {
 
     world.ok(command.clone());
     for sequence in [1, 2] {
-        let point = world.state.point(&cluster(1), seq(sequence)).unwrap();
-        assert_eq!((point.key_bundle, point.wraps), (bundle("k1"), bundle("w1-new")));
-        assert!(point.needs.contains(&bundle("w1-new")) && !point.needs.contains(&bundle("w1")));
+        let backup = world.state.backup(&cluster(1), seq(sequence)).unwrap();
+        assert_eq!((backup.key_bundle, backup.wraps), (bundle("k1"), bundle("w1-new")));
+        assert!(backup.needs.contains(&bundle("w1-new")) && !backup.needs.contains(&bundle("w1")));
     }
-    assert_eq!(world.state.bundle(&bundle("w1-new")).unwrap().points, 2);
+    assert_eq!(world.state.bundle(&bundle("w1-new")).unwrap().backups, 2);
     assert!(world.state.bundle(&bundle("w1")).is_none(), "nothing needs the old file");
     assert!(world.state.upload(&id).is_none());
     check(&world, command, Ok(Outcome::KeysNoted { new: false }));
@@ -288,10 +288,10 @@ fn key_rotation_preserves_required_bundles() {
     world.ok(replace(id, bundle("k1"), added));
     assert_round_trip(&world);
     for sequence in [1, 2, 3] {
-        let point = world.state.point(&cluster(1), seq(sequence)).unwrap();
-        assert_eq!(point.wraps, bundle("w1-new"));
+        let backup = world.state.backup(&cluster(1), seq(sequence)).unwrap();
+        assert_eq!(backup.wraps, bundle("w1-new"));
     }
-    assert_eq!(world.state.bundle(&bundle("w1-new")).unwrap().points, 3);
+    assert_eq!(world.state.bundle(&bundle("w1-new")).unwrap().backups, 3);
     assert_eq!(world.state.key_bundles_to_rewrap(&cluster(1)), [(bundle("k4"), seq(4))]);
     // The next commit builds on the updated backups.
     world.commit_delta(1);
@@ -350,9 +350,9 @@ fn a_lost_kek_starts_lineage_with_same_signer() {
     let id = world.open(1);
     let draft = lineage_draft(&world, id, 1, &ours);
     world.ok(draft.command());
-    let (old, new) = (world.state.point(&cluster(1), seq(2)).unwrap(), world.head(1).unwrap());
+    let (old, new) = (world.state.backup(&cluster(1), seq(2)).unwrap(), world.head(1).unwrap());
     assert_eq!((old.lineage, new.lineage), (0, 1));
-    assert!(new.is_proved());
+    assert!(new.is_complete());
     assert_round_trip(&world);
 }
 
@@ -435,11 +435,11 @@ fn invariant_k3_unapproved_signing_key_makes_backups_incomplete() {
     let command = lineage_draft(&world, id, 1, &new).command();
     let first = world.ok(command.clone());
     assert_eq!(world.ok(command), first, "a repeat answers the same");
-    let unproved = ProofState::Unproved {
+    let incomplete = Completeness::Incomplete {
         reason: "signed by a new key that no operator has approved".to_owned(),
     };
-    assert_eq!(world.head(1).unwrap().proofs[0].state, unproved);
-    assert_eq!(world.state.newest_proved_point(&cluster(1)).unwrap().sequence, seq(2));
+    assert_eq!(world.head(1).unwrap().source_statuses[0].state, incomplete);
+    assert_eq!(world.state.newest_complete_backup(&cluster(1)).unwrap().sequence, seq(2));
     assert_round_trip(&world);
 
     let approve = |key: &SigningKey| {
@@ -454,9 +454,9 @@ fn invariant_k3_unapproved_signing_key_makes_backups_incomplete() {
     let id = world.open(1);
     let draft = lineage_draft(&world, id, 1, &new);
     world.ok(draft.command());
-    assert!(world.head(1).unwrap().is_proved());
-    let before = world.state.point(&cluster(1), seq(3)).unwrap();
-    assert!(!before.is_proved(), "an incomplete backup stays incomplete");
+    assert!(world.head(1).unwrap().is_complete());
+    let before = world.state.backup(&cluster(1), seq(3)).unwrap();
+    assert!(!before.is_complete(), "an incomplete backup stays incomplete");
     assert_eq!(world.state.lineage_of(&cluster(1)).unwrap().former, [public_key(&signing_key(1))]);
     assert_round_trip(&world);
 }

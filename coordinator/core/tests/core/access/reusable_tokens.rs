@@ -1,8 +1,8 @@
 //! Tests for reusable enrollment tokens with automatic approval, and for token revocation.
 
 use coordinator_core::{
-    Actor, AuditSender, Command, EnrollGrant, Field, OperatorRole, Outcome, PendingChange,
-    RaiseLevel, RedeemEnrolToken, Refusal, Request, RequestChange, RevokeEnrollToken, State,
+    Actor, AuditSender, Command, EnrollGrant, Field, Outcome, PendingChange, RaiseLevel,
+    RedeemEnrollToken, Refusal, Request, RequestChange, RevokeEnrollToken, State, UserRole,
 };
 use proto_types::{Code, Level, NodeId};
 
@@ -29,12 +29,12 @@ fn enroll(n: u8) -> Command {
 }
 
 /// Requests cluster `n`'s name and signing key under a new cluster ID, as a coordinator would.
-fn claim(n: u8) -> RedeemEnrolToken {
-    RedeemEnrolToken { candidate: cluster(90), ..shared_token_redemption(TOKEN, [90; 32], n) }
+fn claim(n: u8) -> RedeemEnrollToken {
+    RedeemEnrollToken { candidate: cluster(90), ..shared_token_redemption(TOKEN, [90; 32], n) }
 }
 
-fn redeem(request: RedeemEnrolToken) -> Command {
-    Command::RedeemEnrolToken(Box::new(request))
+fn redeem(request: RedeemEnrollToken) -> Command {
+    Command::RedeemEnrollToken(Box::new(request))
 }
 
 fn uses_left(world: &CoreTestWorld) -> u32 {
@@ -67,8 +67,8 @@ fn token_enrolls_with_labels_up_to_its_count() {
     assert_eq!(world.ok(enroll(2)), enrolled(2, 1));
     assert_eq!(world.state.cluster(&cluster(2)).unwrap().labels, labels());
     assert_eq!(world.ok(enroll(3)), enrolled(3, 1));
-    assert_eq!(world.refused(enroll(4)), Refusal::EnrolTokenRefused);
-    let retry = RedeemEnrolToken { key: [3; 32], ..claim(3) };
+    assert_eq!(world.refused(enroll(4)), Refusal::EnrollTokenRefused);
+    let retry = RedeemEnrollToken { key: [3; 32], ..claim(3) };
     assert_eq!(world.ok(redeem(retry)), enrolled(3, 1), "a retry needs no remaining use");
 }
 
@@ -76,7 +76,7 @@ fn token_enrolls_with_labels_up_to_its_count() {
 fn expired_token_is_refused() {
     let mut world = world();
     world.now_ms += HOUR_MS;
-    assert_eq!(world.refused(enroll(2)), Refusal::EnrolTokenRefused);
+    assert_eq!(world.refused(enroll(2)), Refusal::EnrollTokenRefused);
 }
 
 #[test]
@@ -90,7 +90,7 @@ fn claimed_names_are_refused_without_changes() {
     world.ok(create(3, EnrollGrant::Clusters { labels: labels(), auto_approve: false }));
     world.ok(redeem_shared_token(3, [5; 32], 5));
     let what = PendingChange::DeleteCluster { cluster: cluster(1) };
-    let actor = Actor::Operator { name: "ann".to_owned(), role: OperatorRole::Admin };
+    let actor = Actor::User { name: "ann".to_owned(), role: UserRole::Admin };
     let sender = Some(AuditSender { actor, certificate: None, via: NodeId::new(1) });
     let deletion =
         Request { sender, ..world.request(Command::RequestChange(RequestChange { what })) };
@@ -101,10 +101,10 @@ fn claimed_names_are_refused_without_changes() {
         let name = register_cluster(n).name;
         assert_eq!(world.refused(redeem(claim(n))), Refusal::ClusterNameUnavailable { name });
     }
-    let id_as_name = RedeemEnrolToken { name: cluster(1).to_string(), ..claim(6) };
+    let id_as_name = RedeemEnrollToken { name: cluster(1).to_string(), ..claim(6) };
     let invalid = Refusal::InvalidField { field: Field::UnreviewedClusterName };
     assert_eq!(world.refused(redeem(id_as_name)), invalid);
-    let taken_id = RedeemEnrolToken { candidate: cluster(5), ..claim(6) };
+    let taken_id = RedeemEnrollToken { candidate: cluster(5), ..claim(6) };
     assert_eq!(world.refused(redeem(taken_id)).code(), Code::AlreadyExists);
     assert_eq!(uses_left(&world), 1);
     assert!(world.state.clusters().eq(before.clusters()));
@@ -130,8 +130,8 @@ fn revoked_token_enrolls_no_more_clusters() {
     for _ in 0..2 {
         assert_eq!(world.ok(revoke_token(TOKEN)), Outcome::EnrollTokenRevoked);
     }
-    assert_eq!(world.refused(enroll(3)), Refusal::EnrolTokenRefused);
-    assert_eq!(world.refused(create_auto()), Refusal::EnrolTokenRefused);
+    assert_eq!(world.refused(enroll(3)), Refusal::EnrollTokenRefused);
+    assert_eq!(world.refused(create_auto()), Refusal::EnrollTokenRefused);
     assert!(!world.state.is_certificate_revoked(&agent(2), 1));
 }
 

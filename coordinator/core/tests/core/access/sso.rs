@@ -3,26 +3,26 @@
 use coordinator_core::limits::{SSO_RECENT_LOGINS_MAX, SSO_TOKEN_AGE_MS_MAX};
 use coordinator_core::{
     AccessProblem, ClusterLimit, Command, ConfirmTime, DecideChange, EnrollGrant, FleetRecord,
-    Limit, OperatorRole, Outcome, PendingChange, PolicySelectorTerm, PrincipalId, RaiseLevel,
-    RecoverByForce, Refusal, RequestChange, ResetSsoUser, SSO_LEVEL, SetClusterLimit, SsoLogin,
-    SsoLoginRecord, State,
+    Limit, Outcome, PendingChange, PolicySelectorTerm, PrincipalId, RaiseLevel, RecoverByForce,
+    Refusal, RequestChange, ResetSsoUser, SSO_LEVEL, SetClusterLimit, SsoLogin, SsoLoginRecord,
+    State, UserRole,
 };
 use proto_types::{LogIndex, LogTime, NodeId};
 
 use crate::access::enrollment::{self, create, renew, revoke};
 use crate::access::grants::{admin, assert_round_trip, audit_lines, register_key, restore};
 use crate::scenario::{CoreTestWorld, HOUR_MS, cluster, init_fleet, nodes};
-use OperatorRole::{Admin, Viewer};
+use UserRole::{Admin, Viewer};
 
 /// The name that [`login`] gets.
 pub(crate) const BOB: &str = "sso-bob-0b0b0b0b0b0b";
 
 fn bob() -> PrincipalId {
-    PrincipalId::Operator(BOB.to_owned())
+    PrincipalId::User(BOB.to_owned())
 }
 
 /// Returns Bob's login with a token that was just issued. The token and the key have this number.
-pub(crate) fn login(world: &CoreTestWorld, number: u8, role: OperatorRole) -> SsoLogin {
+pub(crate) fn login(world: &CoreTestWorld, number: u8, role: UserRole) -> SsoLogin {
     let issued = LogTime::from_millis(world.now_ms);
     let ends = issued.plus_millis(HOUR_MS);
     let login = SsoLoginRecord { token: [number; 32], key: [number; 32], issued, ends };
@@ -46,7 +46,7 @@ pub(crate) fn accept(world: &mut CoreTestWorld, login: SsoLogin) -> u32 {
     }
 }
 
-fn log_in(world: &mut CoreTestWorld, number: u8, role: OperatorRole) -> u32 {
+fn log_in(world: &mut CoreTestWorld, number: u8, role: UserRole) -> u32 {
     let login = login(world, number, role);
     accept(world, login)
 }
@@ -194,7 +194,7 @@ fn sso_personal_key_is_replaced_only_after_a_reset() {
 fn sso_names_get_no_token_renewal_or_limit() {
     let mut world = world();
     let generation = log_in(&mut world, 1, Admin);
-    let grant = |name: &str| EnrollGrant::Operator { name: name.into(), role: Admin, again: true };
+    let grant = |name: &str| EnrollGrant::User { name: name.into(), role: Admin, again: true };
     for command in [
         create(1, grant(BOB)),
         create(1, grant("sso-eve-0e0e0e0e0e0e")),

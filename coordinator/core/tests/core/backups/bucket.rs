@@ -67,12 +67,12 @@ fn objects_to_delete(world: &CoreTestWorld) -> Vec<(u64, BundleId)> {
 
 /// Returns a world with backup 1 on the disks and a migration to the bucket in progress.
 fn migrating_world() -> CoreTestWorld {
-    let mut world = CoreTestWorld::with_first_point();
+    let mut world = CoreTestWorld::with_first_backup();
     world.ok(begin(BundleLocation::Bucket));
     world
 }
 
-const FIRST_POINT_BUNDLES: [&str; 4] = ["c1", "k1", "m1", "w1"];
+const FIRST_BACKUP_BUNDLES: [&str; 4] = ["c1", "k1", "m1", "w1"];
 
 #[test]
 fn invariant_b1_bucket_commit_requires_announced_objects_only() {
@@ -134,7 +134,7 @@ fn invariant_b2_objects_are_released_only_with_their_upload() {
 
 #[test]
 fn uploads_announce_limited_objects_only_in_bucket_mode() {
-    let mut world = CoreTestWorld::with_first_point();
+    let mut world = CoreTestWorld::with_first_backup();
     let upload = world.open(1);
     check(&world, announce(upload, "c2", 9), Err(Refusal::BundlesOnDisks));
     world.ok(begin(BundleLocation::Bucket));
@@ -173,22 +173,22 @@ fn bundles_keep_local_copies_until_migration_completes() {
     check(&world, Command::RecordObjects(stale.clone()), nothing.clone());
     stale = RecordObjects { began, present: vec![bundle("nowhere")], ..stale };
     check(&world, Command::RecordObjects(stale), nothing);
-    world.ok(report(&world, &FIRST_POINT_BUNDLES[..3], &[], &[]));
-    assert!(!FIRST_POINT_BUNDLES.iter().any(|label| world.state.is_released(&bundle(label))));
+    world.ok(report(&world, &FIRST_BACKUP_BUNDLES[..3], &[], &[]));
+    assert!(!FIRST_BACKUP_BUNDLES.iter().any(|label| world.state.is_released(&bundle(label))));
     check(&world, settle(&world), Err(Refusal::LocationNotReady { missing: 1 }));
-    world.ok(report(&world, &FIRST_POINT_BUNDLES, &[], &[]));
+    world.ok(report(&world, &FIRST_BACKUP_BUNDLES, &[], &[]));
     let copies = world.state.location().copies;
     assert_eq!((copies, world.state.bundle(&bundle("m1")).unwrap().object), (began, Some(began)));
-    let late = record_holders(&world, 4, &FIRST_POINT_BUNDLES);
+    let late = record_holders(&world, 4, &FIRST_BACKUP_BUNDLES);
     world.ok(settle(&world));
-    for label in FIRST_POINT_BUNDLES {
+    for label in FIRST_BACKUP_BUNDLES {
         assert!(world.state.is_released(&bundle(label)));
         assert_eq!(world.state.bundle(&bundle(label)).unwrap().holders, nodes(&[]));
     }
     // No node needs a copy, and holder reports are ignored.
     assert_eq!(world.state.missing_on(NodeId::new(1)), []);
     assert_eq!(world.state.under_replicated(&nodes(&[1, 2, 3])), []);
-    for command in [late.clone(), record_holders(&world, 1, &FIRST_POINT_BUNDLES)] {
+    for command in [late.clone(), record_holders(&world, 1, &FIRST_BACKUP_BUNDLES)] {
         world.ok(command);
         assert_eq!(world.state.bundle(&bundle("c1")).unwrap().holders, nodes(&[]));
     }
@@ -196,7 +196,7 @@ fn bundles_keep_local_copies_until_migration_completes() {
     world.ok(begin(BundleLocation::Disks));
     world.ok(late);
     assert_eq!(world.state.bundle(&bundle("c1")).unwrap().holders, nodes(&[]));
-    world.ok(record_holders(&world, 1, &FIRST_POINT_BUNDLES));
+    world.ok(record_holders(&world, 1, &FIRST_BACKUP_BUNDLES));
     assert_eq!(world.state.bundle(&bundle("c1")).unwrap().holders, nodes(&[1]));
 }
 
@@ -204,7 +204,7 @@ fn bundles_keep_local_copies_until_migration_completes() {
 fn bundles_leave_the_bucket_only_after_reaching_quorum() {
     let mut world = migrating_world();
     let copies = world.state.location().copies.get();
-    world.ok(report(&world, &FIRST_POINT_BUNDLES, &[], &[]));
+    world.ok(report(&world, &FIRST_BACKUP_BUNDLES, &[], &[]));
     world.ok(settle(&world));
     let upload = world.open(1);
     let generation = world.state.upload(&upload).unwrap().index.get();
@@ -232,7 +232,7 @@ fn bundles_leave_the_bucket_only_after_reaching_quorum() {
             .iter()
             .map(|label| {
                 (
-                    if own(&label) || !FIRST_POINT_BUNDLES.contains(label) {
+                    if own(&label) || !FIRST_BACKUP_BUNDLES.contains(label) {
                         generation
                     } else {
                         copies
@@ -257,11 +257,11 @@ fn bundles_leave_the_bucket_only_after_reaching_quorum() {
 #[test]
 fn stragglers_committed_after_migration_are_also_migrated() {
     // Upload to the disks before the migration, and commit after it completes.
-    let mut world = CoreTestWorld::with_first_point();
+    let mut world = CoreTestWorld::with_first_backup();
     let upload = world.open(1);
     let draft = CommitDraft::delta(&world, 1, upload);
     world.ok(begin(BundleLocation::Bucket));
-    world.ok(report(&world, &FIRST_POINT_BUNDLES, &[], &[]));
+    world.ok(report(&world, &FIRST_BACKUP_BUNDLES, &[], &[]));
     world.ok(settle(&world));
     world.ok(draft.command());
     assert_eq!(world.state.bundle(&bundle("c2")).unwrap().holders, nodes(&[1, 2, 3]));
@@ -300,7 +300,7 @@ fn copies_never_recorded_are_deleted_when_migration_reverses() {
     world.ok(begin(BundleLocation::Disks));
     world.ok(settle(&world));
     let mut expect: Vec<_> =
-        FIRST_POINT_BUNDLES.iter().map(|label| (copies, bundle(label))).collect();
+        FIRST_BACKUP_BUNDLES.iter().map(|label| (copies, bundle(label))).collect();
     expect.sort();
     assert_eq!(objects_to_delete(&world), expect);
 }
@@ -308,7 +308,7 @@ fn copies_never_recorded_are_deleted_when_migration_reverses() {
 #[test]
 fn an_object_loss_makes_nodes_fetch_the_bundle() {
     let mut world = migrating_world();
-    world.ok(report(&world, &FIRST_POINT_BUNDLES, &[], &[]));
+    world.ok(report(&world, &FIRST_BACKUP_BUNDLES, &[], &[]));
     world.ok(settle(&world));
     world.ok(report(&world, &[], &["c1"], &[]));
     assert!(!world.state.is_released(&bundle("c1")));
@@ -391,7 +391,7 @@ pub(crate) fn readability(unreadable: &[&str], readable: &[&str]) -> Command {
 #[test]
 fn invariant_b5_unreadable_backup_is_not_reused_and_displaces_none() {
     let mut world = migrating_world();
-    world.ok(report(&world, &FIRST_POINT_BUNDLES, &[], &[]));
+    world.ok(report(&world, &FIRST_BACKUP_BUNDLES, &[], &[]));
     world.ok(settle(&world));
     activate_policies(&mut world, everywhere(&[(RetentionRule::Within, 1)]));
     world.now_ms += 10_000;
@@ -421,7 +421,7 @@ fn invariant_b5_unreadable_backup_is_not_reused_and_displaces_none() {
 #[test]
 fn disk_copies_keep_a_backup_readable_during_migration() {
     let mut world = migrating_world();
-    world.ok(report(&world, &FIRST_POINT_BUNDLES, &[], &[]));
+    world.ok(report(&world, &FIRST_BACKUP_BUNDLES, &[], &[]));
     world.ok(readability(&["c1"], &[]));
     assert!(world.state.bundle(&bundle("c1")).unwrap().depends_on_disks());
     assert_eq!(world.state.absent_of(world.head(1).unwrap()), 0);

@@ -1,18 +1,18 @@
 //! Tests for committing backups: durability (B1), keys (B4), epochs (E1) and required bundles.
 
 use coordinator_core::{
-    AcquireEpoch, BundlePrefix, Command, Event, Field, LeaseEnd, Limit, Outcome, Proof, ProofState,
-    RecordHolders, Refusal, Role,
+    AcquireEpoch, BundlePrefix, Command, Completeness, Event, Field, LeaseEnd, Limit, Outcome,
+    RecordHolders, Refusal, Role, SourceStatus,
 };
 use proto_types::{BundleId, BundleKind, Code, Epoch, LogIndex, LogTime, NodeId};
 
 use crate::scenario::{
-    CommitDraft, CoreTestWorld, bundle, check, cluster, dek, instance, lease, nodes, open_upload,
-    proved, seq, signing_key, unproved,
+    CommitDraft, CoreTestWorld, bundle, check, cluster, complete, dek, incomplete, instance, lease,
+    nodes, open_upload, seq, signing_key,
 };
 
 /// Returns a world with an open upload for the first backup, and the draft of that backup.
-fn first_point_draft() -> (CoreTestWorld, CommitDraft) {
+fn first_backup_draft() -> (CoreTestWorld, CommitDraft) {
     let mut world = CoreTestWorld::new();
     let lease = world.open(1);
     let draft = CommitDraft::first(&world, 1, lease);
@@ -21,15 +21,15 @@ fn first_point_draft() -> (CoreTestWorld, CommitDraft) {
 
 /// Returns a world with one backup and an open upload for a delta, and the draft of that delta.
 fn delta_draft() -> (CoreTestWorld, CommitDraft) {
-    let mut world = CoreTestWorld::with_first_point();
+    let mut world = CoreTestWorld::with_first_backup();
     let lease = world.open(1);
     let draft = CommitDraft::delta(&world, 1, lease);
     (world, draft)
 }
 
 #[test]
-fn commit_creates_point_and_ends_upload() {
-    let (mut world, draft) = first_point_draft();
+fn commit_creates_backup_and_ends_upload() {
+    let (mut world, draft) = first_backup_draft();
     let applied = world.run(draft.command());
     assert_eq!(
         applied.outcome,
@@ -46,7 +46,7 @@ fn commit_creates_point_and_ends_upload() {
     assert_eq!(
         applied.events,
         [
-            Event::PointCommitted {
+            Event::BackupCommitted {
                 cluster: cluster(1),
                 sequence: seq(1),
                 manifest: bundle("m1"),
@@ -55,54 +55,54 @@ fn commit_creates_point_and_ends_upload() {
             Event::LeaseEnded { lease: lease(100), cluster: cluster(1), end: LeaseEnd::Committed },
         ]
     );
-    let point = world.head(1).unwrap();
-    assert_eq!(point.needs.iter().copied().collect::<Vec<_>>(), added);
-    assert_eq!((point.parent, point.base), (seq(0), None));
+    let backup = world.head(1).unwrap();
+    assert_eq!(backup.needs.iter().copied().collect::<Vec<_>>(), added);
+    assert_eq!((backup.parent, backup.base), (seq(0), None));
     // Four bodies of 1000 bytes, each with a trailer of 76 + 244 bytes. Three headers list one DEK
     // each; the wrapped keys list none.
-    assert_eq!(point.stored_bytes_added, 4 * (1_000 + 76 + 244) + 3 * 16);
-    assert!(point.statement.is_none() && point.is_proved());
+    assert_eq!(backup.stored_bytes_added, 4 * (1_000 + 76 + 244) + 3 * 16);
+    assert!(backup.statement.is_none() && backup.is_complete());
     assert!(!world.state.lease_live(&lease(100)));
 }
 
 #[test]
 fn commit_of_a_delta_inherits_and_drops() {
-    let mut world = CoreTestWorld::with_first_point();
+    let mut world = CoreTestWorld::with_first_backup();
     world.commit_delta(1);
     world.commit_delta(1);
-    let point = world.head(1).unwrap();
+    let backup = world.head(1).unwrap();
     let mut needs: Vec<BundleId> =
         ["c1", "c2", "c3", "k1", "m1", "m3", "w1"].into_iter().map(bundle).collect();
     needs.sort();
-    assert_eq!(point.needs.iter().copied().collect::<Vec<_>>(), needs);
-    assert_eq!((point.base, point.parent), (Some(bundle("m1")), seq(2)));
-    assert_eq!(point.dropped, [bundle("m2")]);
+    assert_eq!(backup.needs.iter().copied().collect::<Vec<_>>(), needs);
+    assert_eq!((backup.base, backup.parent), (Some(bundle("m1")), seq(2)));
+    assert_eq!(backup.dropped, [bundle("m2")]);
     // Backup 2 still needs m2, and all three backups need c1.
-    assert_eq!(world.state.bundle(&bundle("m2")).unwrap().points, 1);
-    assert_eq!(world.state.bundle(&bundle("c1")).unwrap().points, 3);
+    assert_eq!(world.state.bundle(&bundle("m2")).unwrap().backups, 1);
+    assert_eq!(world.state.bundle(&bundle("c1")).unwrap().backups, 3);
 }
 
 #[test]
 fn commit_of_a_repack_drops_everything_old() {
-    let mut world = CoreTestWorld::with_first_point();
+    let mut world = CoreTestWorld::with_first_backup();
     world.commit_delta(1);
     let lease = world.open(1);
     world.ok(CommitDraft::repack(&world, 1, lease).command());
-    let point = world.head(1).unwrap();
+    let backup = world.head(1).unwrap();
     let mut needs: Vec<BundleId> = ["c3", "k3", "m3", "w3"].into_iter().map(bundle).collect();
     needs.sort();
-    assert_eq!(point.needs.iter().copied().collect::<Vec<_>>(), needs);
-    assert_eq!(point.base, None);
+    assert_eq!(backup.needs.iter().copied().collect::<Vec<_>>(), needs);
+    assert_eq!(backup.base, None);
 }
 
 #[test]
-fn commit_of_an_unchanged_point_is_a_statement() {
-    let mut world = CoreTestWorld::with_first_point();
+fn commit_of_an_unchanged_backup_is_a_statement() {
+    let mut world = CoreTestWorld::with_first_backup();
     world.commit_delta(1);
     world.commit_unchanged(1);
     let (second, third) = (
-        world.state.point(&cluster(1), seq(2)).unwrap().clone(),
-        world.state.point(&cluster(1), seq(3)).unwrap().clone(),
+        world.state.backup(&cluster(1), seq(2)).unwrap().clone(),
+        world.state.backup(&cluster(1), seq(3)).unwrap().clone(),
     );
     assert!(third.statement.is_some());
     assert_eq!((third.manifest, third.base), (bundle("m2"), Some(bundle("m1"))));
@@ -120,14 +120,14 @@ fn commit_of_an_unchanged_point_is_a_statement() {
 fn invariant_b1_added_bundles_need_quorum() {
     for letter in ['c', 'm', 'k', 'w'] {
         for (holders, have) in [(&[1][..], 1), (&[], 0), (&[1, 7, 8, 9], 1), (&[3], 1)] {
-            let (world, mut draft) = first_point_draft();
+            let (world, mut draft) = first_backup_draft();
             draft.bundle(letter).holders = holders.to_vec();
             let id = draft.bundle(letter).id;
             let expect = Refusal::BundleNotDurable { bundle: id, have, need: 2 };
             assert_eq!(expect.code(), Code::BundleNotDurable);
             check(&world, draft.command(), Err(expect));
         }
-        let (mut world, mut draft) = first_point_draft();
+        let (mut world, mut draft) = first_backup_draft();
         draft.bundle(letter).holders = vec![1, 3];
         world.ok(draft.command());
     }
@@ -137,7 +137,7 @@ fn invariant_b1_added_bundles_need_quorum() {
 fn invariant_b1_inherited_bundles_need_quorum() {
     // Nodes 2 and 3 lost the first config bundle, so even an unchanged statement cannot depend on
     // it.
-    let mut world = CoreTestWorld::with_first_point();
+    let mut world = CoreTestWorld::with_first_backup();
     for node in [2, 3] {
         world.ok(Command::RecordHolders(RecordHolders {
             node: NodeId::new(node),
@@ -162,7 +162,7 @@ fn invariant_b1_inherited_bundles_need_quorum() {
 
 #[test]
 fn invariant_b1_quorum_uses_voters_at_log_entry() {
-    let (mut world, draft) = first_point_draft();
+    let (mut world, draft) = first_backup_draft();
     for (voters, need) in [(&[1, 2, 3, 4, 5, 6][..], 4), (&[4, 5, 6], 2), (&[], 1)] {
         world.voters = nodes(voters);
         let refusal = world.refused(draft.command());
@@ -179,7 +179,7 @@ fn invariant_b1_quorum_uses_voters_at_log_entry() {
 #[test]
 fn invariant_b4_key_bundle_covers_added_bundles() {
     for letter in ['c', 'm'] {
-        let (world, mut draft) = first_point_draft();
+        let (world, mut draft) = first_backup_draft();
         draft.edit(letter, |header| header.dek_ids = vec![dek(1), dek(2), dek(3)]);
         let expect = Refusal::KeysMissing { key_bundle: bundle("k1"), missing: 2, first: dek(2) };
         assert_eq!(expect.code(), Code::KeyBundleIncomplete);
@@ -217,7 +217,7 @@ fn invariant_b4_key_bundle_covers_inherited_bundles() {
 #[test]
 fn invariant_b4_requires_key_bundle_and_wrapped_keys() {
     for (letter, role) in [('k', Role::KeyBundle), ('w', Role::Wraps), ('m', Role::Manifest)] {
-        let (world, mut draft) = first_point_draft();
+        let (world, mut draft) = first_backup_draft();
         draft.remove(letter);
         let id = bundle(&format!("{letter}1"));
         check(&world, draft.command(), Err(Refusal::RoleMissing { role, bundle: id }));
@@ -315,7 +315,7 @@ fn commit_retry_is_idempotent() {
         |d| d.commit.taken = LogTime::from_millis(1),
         |d| d.commit.items = 8,
         |d| d.commit.logical_bytes = 8,
-        |d| d.commit.proofs = vec![],
+        |d| d.commit.source_statuses = vec![],
         |d| d.commit.parent_manifest = BundleId::ZERO,
         |d| d.manifest = bundle("c2"),
         |d| d.statement_signer = Some(signing_key(1)),
@@ -330,7 +330,7 @@ fn commit_retry_is_idempotent() {
 
 #[test]
 fn commit_retry_of_statement_is_idempotent() {
-    let mut world = CoreTestWorld::with_first_point();
+    let mut world = CoreTestWorld::with_first_backup();
     let draft = CommitDraft::unchanged(&world, 1);
     let outcome = world.ok(draft.command());
     assert_eq!(world.ok(draft.command()), outcome);
@@ -374,7 +374,7 @@ fn commit_needs_the_lease_of_its_upload() {
 fn commit_of_delta_requires_inherited_full_base() {
     let wrong = |bundle| Refusal::RoleWrong { role: Role::Base, bundle };
     // The base is itself a delta.
-    let mut world = CoreTestWorld::with_first_point();
+    let mut world = CoreTestWorld::with_first_backup();
     world.commit_delta(1);
     let lease = world.open(1);
     let mut draft = CommitDraft::delta(&world, 1, lease);
@@ -390,11 +390,11 @@ fn commit_of_delta_requires_inherited_full_base() {
     let (world, mut draft) = delta_draft();
     draft.dropped.push(bundle("m1"));
     check(&world, draft.command(), Err(missing(bundle("m1"))));
-    let (world, mut draft) = first_point_draft();
+    let (world, mut draft) = first_backup_draft();
     draft.edit('m', |header| header.base = bundle("nowhere"));
     check(&world, draft.command(), Err(missing(bundle("nowhere"))));
     // The base is added by the same commit.
-    let (world, mut draft) = first_point_draft();
+    let (world, mut draft) = first_backup_draft();
     let twin = draft.add_labelled(BundleKind::Manifest, "twin".to_owned());
     draft.edit('m', |header| header.base = twin);
     check(&world, draft.command(), Err(wrong(twin)));
@@ -432,7 +432,7 @@ fn commit_rejects_wrong_roles_and_surplus_bundles() {
     let expect = Refusal::RoleWrong { role: Role::Wraps, bundle: bundle("k2") };
     check(&world, draft.command(), Err(expect));
     // The previous delta is no longer needed, so it must be dropped.
-    let mut world = CoreTestWorld::with_first_point();
+    let mut world = CoreTestWorld::with_first_backup();
     world.commit_delta(1);
     let lease = world.open(1);
     let mut draft = CommitDraft::delta(&world, 1, lease);
@@ -442,7 +442,7 @@ fn commit_rejects_wrong_roles_and_surplus_bundles() {
 
 #[test]
 fn commit_names_each_bundle_once() {
-    let (world, mut draft) = first_point_draft();
+    let (world, mut draft) = first_backup_draft();
     let twin = draft.bundle('c').clone();
     draft.bundles.insert("twin".to_owned(), twin);
     check(&world, draft.command(), Err(Refusal::BundleRepeated { bundle: bundle("c1") }));
@@ -476,14 +476,14 @@ fn commit_names_each_bundle_once() {
 #[test]
 fn commit_is_bounded() {
     let limit = |limit, have, max| Refusal::LimitReached { limit, have, max };
-    let (world, mut draft) = first_point_draft();
+    let (world, mut draft) = first_backup_draft();
     for n in 0..5 {
         draft.add_labelled(BundleKind::Config, format!("more-{n}"));
     }
     assert!(draft.build().entry_bytes() <= 4096);
     check(&world, draft.command(), Err(limit(Limit::Added, 9, 8)));
     // When headers list many keys, the entry size limit is reached first.
-    let (world, mut draft) = first_point_draft();
+    let (world, mut draft) = first_backup_draft();
     let many: Vec<_> = (1..=96).map(dek).collect();
     for letter in ['c', 'm', 'k'] {
         let deks = many.clone();
@@ -493,7 +493,7 @@ fn commit_is_bounded() {
     assert!(bytes > 4096);
     check(&world, draft.command(), Err(limit(Limit::CommitBytes, bytes, 4096)));
     assert_eq!(limit(Limit::CommitBytes, bytes, 4096).code(), Code::TooLarge);
-    let (world, mut draft) = first_point_draft();
+    let (world, mut draft) = first_backup_draft();
     draft.bundle('c').holders = (1..=17).collect();
     check(&world, draft.command(), Err(limit(Limit::Holders, 17, 16)));
     let (world, mut draft) = delta_draft();
@@ -503,17 +503,17 @@ fn commit_is_bounded() {
 
 #[test]
 fn commit_needs_at_most_128_config_bundles() {
-    let mut world = CoreTestWorld::with_first_point();
+    let mut world = CoreTestWorld::with_first_backup();
     // Each delta adds four config bundles: 1 + 31 × 4 = 125. Three more fit, and the fourth exceeds
     // the limit.
-    for point in 2..=33_u64 {
-        let id = lease(u8::try_from(point).unwrap());
-        world.ok(open_upload(1, Epoch::new(1), id, seq(point - 1)));
+    for backup in 2..=33_u64 {
+        let id = lease(u8::try_from(backup).unwrap());
+        world.ok(open_upload(1, Epoch::new(1), id, seq(backup - 1)));
         let mut draft = CommitDraft::delta(&world, 1, id);
         for n in 0..3 {
-            draft.add_labelled(BundleKind::Config, format!("c{point}-{n}"));
+            draft.add_labelled(BundleKind::Config, format!("c{backup}-{n}"));
         }
-        if point == 33 {
+        if backup == 33 {
             let expect = Refusal::LimitReached { limit: Limit::ConfigBundles, have: 129, max: 128 };
             assert_eq!(world.refused(draft.command()), expect);
             draft.bundles.remove("c33-0");
@@ -524,27 +524,27 @@ fn commit_needs_at_most_128_config_bundles() {
 }
 
 #[test]
-fn proofs_are_validated_and_sorted_by_source() {
-    let invalid = Refusal::InvalidField { field: Field::Proofs };
-    let with = |source: &str, state| Proof { source: source.to_owned(), state };
+fn source_statuses_are_validated_and_sorted_by_source() {
+    let invalid = Refusal::InvalidField { field: Field::SourceStatuses };
+    let with = |source: &str, state| SourceStatus { source: source.to_owned(), state };
     let long = "x".repeat(201);
-    for proofs in [
-        vec![proved("vault"), unproved("vault")],
-        vec![proved("")],
-        vec![proved("Vault")],
-        vec![proved("a-source-with-a-name-of-33-letter")],
-        vec![with("vault", ProofState::Failed { reason: long })],
+    for source_statuses in [
+        vec![complete("vault"), incomplete("vault")],
+        vec![complete("")],
+        vec![complete("Vault")],
+        vec![complete("a-source-with-a-name-of-33-letter")],
+        vec![with("vault", Completeness::Failed { reason: long })],
     ] {
-        let (world, mut draft) = first_point_draft();
-        draft.commit.proofs = proofs;
+        let (world, mut draft) = first_backup_draft();
+        draft.commit.source_statuses = source_statuses;
         check(&world, draft.command(), Err(invalid.clone()));
     }
-    let (world, mut draft) = first_point_draft();
-    draft.commit.proofs = (0..17).map(|n| proved(&format!("s{n}"))).collect();
-    let expect = Refusal::LimitReached { limit: Limit::Proofs, have: 17, max: 16 };
+    let (world, mut draft) = first_backup_draft();
+    draft.commit.source_statuses = (0..17).map(|n| complete(&format!("s{n}"))).collect();
+    let expect = Refusal::LimitReached { limit: Limit::SourceStatuses, have: 17, max: 16 };
     check(&world, draft.command(), Err(expect));
-    let (mut world, mut draft) = first_point_draft();
-    draft.commit.proofs = vec![proved("vault"), proved("consul")];
+    let (mut world, mut draft) = first_backup_draft();
+    draft.commit.source_statuses = vec![complete("vault"), complete("consul")];
     world.ok(draft.command());
-    assert_eq!(world.head(1).unwrap().proofs, [proved("consul"), proved("vault")]);
+    assert_eq!(world.head(1).unwrap().source_statuses, [complete("consul"), complete("vault")]);
 }

@@ -13,7 +13,7 @@ use crate::scenario::{
 /// Returns a world with one backup and an open upload, and a draft that adds a bundle of every
 /// kind.
 fn repack_draft() -> (CoreTestWorld, CommitDraft) {
-    let mut world = CoreTestWorld::with_first_point();
+    let mut world = CoreTestWorld::with_first_backup();
     let lease = world.open(1);
     let draft = CommitDraft::repack(&world, 1, lease);
     (world, draft)
@@ -54,7 +54,7 @@ fn invariant_k3_header_bit_flip_is_rejected() {
         };
         content.added[0].header[bit / 8] ^= 1 << (bit % 8);
         let mut world = world.clone();
-        let command = coordinator_core::Command::CommitPoint(Box::new(forged));
+        let command = coordinator_core::Command::CommitBackup(Box::new(forged));
         let refusal = world.refused(command);
         assert!(matches!(refusal, Refusal::HeaderRefused { .. }), "bit {bit}: {refusal:?}");
     }
@@ -153,7 +153,7 @@ fn invariant_k3_keys_must_use_fleet_recovery_key() {
 
 #[test]
 fn invariant_k3_wrapped_keys_can_be_replaced_alone() {
-    let mut world = CoreTestWorld::with_first_point();
+    let mut world = CoreTestWorld::with_first_backup();
     let lease = world.open(1);
     let mut draft = CommitDraft::delta(&world, 1, lease);
     draft.dropped = vec![bundle("w1")];
@@ -165,7 +165,7 @@ fn invariant_k3_wrapped_keys_can_be_replaced_alone() {
 
 #[test]
 fn invariant_k3_a_statement_is_signed_over_the_head() {
-    let world = CoreTestWorld::with_first_point();
+    let world = CoreTestWorld::with_first_backup();
     let expect = Refusal::BadStatement { cluster: cluster(1), sequence: seq(2) };
     assert_eq!(expect.code(), Code::BadSignature);
     // Signed by a foreign key.
@@ -182,12 +182,12 @@ fn invariant_k3_a_statement_is_signed_over_the_head() {
     // Sent with a time that differs from the signed time.
     let mut commit = CommitDraft::unchanged(&world, 1).build();
     commit.taken = LogTime::from_millis(1);
-    let command = coordinator_core::Command::CommitPoint(Box::new(commit));
+    let command = coordinator_core::Command::CommitBackup(Box::new(commit));
     check(&world, command, Err(expect));
     // An unchanged statement requires a previous backup.
     let world = CoreTestWorld::new();
     let draft = CommitDraft::unchanged(&world, 1);
-    check(&world, draft.command(), Err(Refusal::FirstPointUnchanged { cluster: cluster(1) }));
+    check(&world, draft.command(), Err(Refusal::FirstBackupUnchanged { cluster: cluster(1) }));
 }
 
 #[test]
@@ -208,6 +208,6 @@ fn headers_with_parse_errors_report_the_cause() {
         change(&mut content.added[0].header);
         let expect = Refusal::HeaderRefused { bundle: content.added[0].id, problem };
         assert_eq!(expect.code(), code);
-        check(&world, coordinator_core::Command::CommitPoint(Box::new(commit)), Err(expect));
+        check(&world, coordinator_core::Command::CommitBackup(Box::new(commit)), Err(expect));
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use coordinator_core::{
-    AddedBundle, BeginVoterChange, BundleLocation, Command, CommitContent, CommitPoint, Field,
+    AddedBundle, BeginVoterChange, BundleLocation, Command, CommitBackup, CommitContent, Field,
     Limit, Outcome, RecordHolders, Refusal, SetBundleLocation, State, VoterChangeRef,
 };
 use ed25519_dalek::Signer;
@@ -14,7 +14,7 @@ use proto_types::{
 use crate::scenario::{CommitDraft, CoreTestWorld, check, nodes};
 
 /// Builds the draft's commit with inline bundle files, whose IDs are the hashes of their contents.
-fn inline_commit(mut draft: CommitDraft) -> CommitPoint {
+fn inline_commit(mut draft: CommitDraft) -> CommitBackup {
     let mut files = BTreeMap::new();
     for letter in ['c', 'm', 'k', 'w'] {
         if !draft.has(letter) {
@@ -49,11 +49,11 @@ fn inline_commit(mut draft: CommitDraft) -> CommitPoint {
     commit
 }
 
-fn command(commit: &CommitPoint) -> Command {
-    Command::CommitPoint(Box::new(commit.clone()))
+fn command(commit: &CommitBackup) -> Command {
+    Command::CommitBackup(Box::new(commit.clone()))
 }
 
-fn first() -> (CoreTestWorld, CommitPoint) {
+fn first() -> (CoreTestWorld, CommitBackup) {
     let world = CoreTestWorld::new();
     let lease = crate::scenario::lease(90);
     let commit = inline_commit(CommitDraft::first(&world, 1, lease));
@@ -72,7 +72,7 @@ pub(crate) fn state() -> State {
     world.state
 }
 
-fn ids(commit: &CommitPoint) -> Vec<BundleId> {
+fn ids(commit: &CommitBackup) -> Vec<BundleId> {
     let CommitContent::Changed(content) = &commit.content else { panic!("a changed point") };
     content.added.iter().map(|added| added.id).collect()
 }
@@ -127,7 +127,7 @@ fn invariant_b1_inline_bundles_are_durable_before_holders_report() {
     world.ok(command(&after));
 }
 
-fn next_manifest(commit: &CommitPoint) -> BundleId {
+fn next_manifest(commit: &CommitBackup) -> BundleId {
     let CommitContent::Changed(content) = &commit.content else { panic!("a changed point") };
     content.manifest
 }
@@ -162,7 +162,7 @@ fn commit_rejects_inline_bundles_in_bucket_mode() {
 fn commit_rejects_inconsistent_or_oversized_inline_bundles() {
     let invalid = Refusal::InvalidField { field: Field::Inline };
     let (mut world, good) = first();
-    type CommitMutation = fn(&mut CommitPoint, &mut AddedBundle);
+    type CommitMutation = fn(&mut CommitBackup, &mut AddedBundle);
     let cases: [(&str, CommitMutation, Refusal); 6] = [
         ("other bytes", |_, added| added.carried[0] ^= 1, invalid.clone()),
         ("longer", |_, added| added.carried.push(0), invalid.clone()),

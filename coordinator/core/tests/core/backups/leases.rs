@@ -26,7 +26,7 @@ fn end_read(lease: LeaseId) -> Command {
 
 #[test]
 fn upload_opens_on_the_head() {
-    let mut world = CoreTestWorld::with_first_point();
+    let mut world = CoreTestWorld::with_first_backup();
     let epoch = Epoch::new(1);
     let opened = Outcome::UploadOpened {
         lease: lease(9),
@@ -57,7 +57,7 @@ fn upload_opens_on_the_head() {
 
 #[test]
 fn lease_ids_are_used_once() {
-    let mut world = CoreTestWorld::with_first_point();
+    let mut world = CoreTestWorld::with_first_backup();
     world.add_cluster(2);
     let epoch = Epoch::new(1);
     world.ok(open_upload(1, epoch, lease(9), seq(1)));
@@ -78,7 +78,7 @@ fn lease_ids_are_used_once() {
 
 #[test]
 fn lease_times_and_numbers_are_bounded() {
-    let mut world = CoreTestWorld::with_first_point();
+    let mut world = CoreTestWorld::with_first_backup();
     let day = 24 * HOUR_MS;
     for (ttl_ms, valid) in [(0, false), (1, true), (day, true), (day + 1, false)] {
         let command = OpenUpload {
@@ -121,8 +121,8 @@ fn lease_times_and_numbers_are_bounded() {
 }
 
 #[test]
-fn read_opens_on_any_existing_point() {
-    let mut world = CoreTestWorld::with_first_point();
+fn read_opens_on_any_existing_backup() {
+    let mut world = CoreTestWorld::with_first_backup();
     world.commit_delta(1);
     let applied = world.run(open_read(1, lease(9), 1));
     let opened = Outcome::ReadOpened {
@@ -138,7 +138,7 @@ fn read_opens_on_any_existing_point() {
     world.now_ms += 5;
     check(&world, open_read(1, lease(9), 1), Ok(opened));
     for sequence in [0, 3] {
-        let expect = Refusal::PointUnknown { cluster: cluster(1), sequence: seq(sequence) };
+        let expect = Refusal::BackupUnknown { cluster: cluster(1), sequence: seq(sequence) };
         assert_eq!(expect.code(), Code::PointNotFound);
         check(&world, open_read(1, lease(8), sequence), Err(expect));
     }
@@ -148,8 +148,8 @@ fn read_opens_on_any_existing_point() {
 
 /// Invariant B2: the bundles that backups, uploads and reads depend on are retained.
 #[test]
-fn invariant_b2_points_and_leases_pin_bundles() {
-    let mut world = CoreTestWorld::with_first_point();
+fn invariant_b2_backups_and_leases_pin_bundles() {
+    let mut world = CoreTestWorld::with_first_backup();
     for label in ["c1", "m1", "k1", "w1"] {
         assert!(world.state.is_needed(&bundle(label)), "{label}");
     }
@@ -168,7 +168,7 @@ fn invariant_b2_points_and_leases_pin_bundles() {
 /// Invariant B2: only a log entry ends a lease; the passage of time does not.
 #[test]
 fn invariant_b2_leases_end_by_log_entries_only() {
-    let mut world = CoreTestWorld::with_first_point();
+    let mut world = CoreTestWorld::with_first_backup();
     world.ok(open_upload(1, Epoch::new(1), lease(9), seq(1)));
     world.open_read(1, lease(8), 1);
     world.now_ms += 1_000 * HOUR_MS;
@@ -188,7 +188,7 @@ fn invariant_b2_leases_end_by_log_entries_only() {
 /// Invariant B2: applying the entry rechecks the leader's decision that a lease has expired.
 #[test]
 fn invariant_b2_expiry_skips_leases_not_yet_due() {
-    let mut world = CoreTestWorld::with_first_point();
+    let mut world = CoreTestWorld::with_first_backup();
     world.ok(open_upload(1, Epoch::new(1), lease(9), seq(1)));
     world.open_read(1, lease(8), 1);
     let both = [lease(9), lease(8)];
@@ -218,7 +218,7 @@ fn invariant_b2_expiry_skips_leases_not_yet_due() {
 
 #[test]
 fn uploads_and_reads_end_when_asked() {
-    let mut world = CoreTestWorld::with_first_point();
+    let mut world = CoreTestWorld::with_first_backup();
     for (id, reason, end) in
         [(9, UploadEnd::Abandoned, LeaseEnd::Abandoned), (8, UploadEnd::Failed, LeaseEnd::Failed)]
     {

@@ -26,7 +26,7 @@ fn invariant_b1_a_majority_is_more_than_half() {
 
 #[test]
 fn holders_are_recorded_as_nodes_report_them() {
-    let mut world = CoreTestWorld::with_first_point();
+    let mut world = CoreTestWorld::with_first_backup();
     let applied = world.run(record(4, &["c1", "k1", "nowhere"], &["m1"]));
     assert_eq!(applied.outcome, Outcome::HoldersRecorded { changed: 2, unknown: 1 });
     assert_eq!(applied.events, []);
@@ -45,7 +45,7 @@ fn holders_are_recorded_as_nodes_report_them() {
 
 #[test]
 fn holders_report_rejects_duplicates_and_oversized_batches() {
-    let world = CoreTestWorld::with_first_point();
+    let world = CoreTestWorld::with_first_backup();
     let invalid = Err(Refusal::InvalidField { field: Field::Holders });
     check(&world, record(1, &["c1"], &["c1"]), invalid.clone());
     check(&world, record(1, &["c1", "c1"], &[]), invalid);
@@ -109,7 +109,7 @@ fn invariant_r1_log_time_never_runs_backwards() {
 /// Invariant R3: a refusal is an ordinary outcome and changes nothing except log time.
 #[test]
 fn invariant_r3_refusal_changes_only_log_time() {
-    let mut world = CoreTestWorld::with_first_point();
+    let mut world = CoreTestWorld::with_first_backup();
     let before = world.state.clone();
     let request = Request {
         session: None,
@@ -128,7 +128,7 @@ fn invariant_r3_refusal_changes_only_log_time() {
     assert!(
         world
             .state
-            .points(&crate::scenario::cluster(1))
-            .eq(before.points(&crate::scenario::cluster(1)))
+            .backups(&crate::scenario::cluster(1))
+            .eq(before.backups(&crate::scenario::cluster(1)))
     );
 }

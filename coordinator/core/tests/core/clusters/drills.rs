@@ -15,10 +15,10 @@ use DrillDepth::{Decrypt, Restore, Validate};
 
 /// Returns the result of a drill of this backup of cluster 1.
 pub(crate) fn drill(world: &CoreTestWorld, n: u64, depth: DrillDepth, error: &str) -> DrillResult {
-    let point = world.state.point(&cluster(1), seq(n));
+    let backup = world.state.backup(&cluster(1), seq(n));
     DrillResult {
         sequence: seq(n),
-        manifest: point.map_or(bundle("none"), |point| point.manifest),
+        manifest: backup.map_or(bundle("none"), |backup| backup.manifest),
         depth,
         items: 7,
         duration_ms: 1500,
@@ -75,7 +75,7 @@ fn drill_needs_its_backup_and_a_valid_signature() {
         assert_eq!(world.refused(command(bad)), Refusal::InvalidField { field: Field::Drill });
     }
     let unknown = world.refused(command(signed(drill(&world, 2, Validate, ""), None)));
-    assert_eq!(unknown, Refusal::PointUnknown { cluster: cluster(1), sequence: seq(2) });
+    assert_eq!(unknown, Refusal::BackupUnknown { cluster: cluster(1), sequence: seq(2) });
     world.ok(command(good.clone()));
     world.ok(command(good));
     record(&mut world, 1, Restore, "");

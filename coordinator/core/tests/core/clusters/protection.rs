@@ -14,7 +14,7 @@ use proto_types::{Level, LogTime, Severity};
 use crate::clusters::tasks::world;
 use crate::encoding::fixtures::round_trip;
 use crate::retention::pruning::{activate_policies, admin, everywhere, numbers, prune, set};
-use crate::scenario::{CommitDraft, CoreTestWorld, HOUR_MS, cluster, proved, unproved};
+use crate::scenario::{CommitDraft, CoreTestWorld, HOUR_MS, cluster, complete, incomplete};
 
 /// Returns policies without `keep` for all clusters, each with a schedule, RPO and drill interval.
 pub(crate) fn protecting(settings: &[(&str, u64, u64)]) -> RetentionPolicies {
@@ -110,7 +110,7 @@ fn coverage_is_derived_from_backups_before_level_8() {
     world.commit_first(1);
     world.now_ms += 500;
     let mut draft = CommitDraft::unchanged(&world, 1);
-    draft.commit.proofs = vec![unproved("directory")];
+    draft.commit.source_statuses = vec![incomplete("directory")];
     world.ok(draft.command());
     assert_eq!(coverage(&world).known_since, LogTime::from_millis(world.now_ms));
     assert_eq!(longest_gap(&world, 0), 500);
@@ -177,19 +177,19 @@ proptest! {
         for (wait_ms, directory, vault) in backups {
             world.now_ms += wait_ms;
             let now = world.now_ms;
-            let (mut proofs, mut origin) = (Vec::new(), CommitOrigin::default());
+            let (mut source_statuses, mut origin) = (Vec::new(), CommitOrigin::default());
             for (source, status) in [("directory", directory), ("vault", vault)] {
                 if status >= 2 {
                     ended.extend(open.remove(source).map(|since| (now, now - since)));
                 }
                 if status < 4 {
                     open.entry(source).or_insert(now);
-                    proofs.push(if status == 0 { unproved(source) } else { proved(source) });
+                    source_statuses.push(if status == 0 { incomplete(source) } else { complete(source) });
                 }
                 origin.skipped_sources.extend((status == 1).then(|| source.to_owned()));
             }
             let mut draft = CommitDraft::unchanged(&world, 1);
-            (draft.commit.proofs, draft.commit.origin) = (proofs, Some(origin));
+            (draft.commit.source_statuses, draft.commit.origin) = (source_statuses, Some(origin));
             world.ok(draft.command());
             for since in ended.iter().flat_map(|(at, _)| [*at, at + 1]) {
                 let closed = ended.iter().filter(|(at, _)| *at >= since).map(|(_, ms)| *ms);

@@ -178,7 +178,7 @@ fn invariant_e1_each_new_instance_gets_a_higher_epoch() {
 
 #[test]
 fn invariant_b2_commit_ends_other_uploads_of_the_cluster() {
-    let mut world = CoreTestWorld::with_first_point();
+    let mut world = CoreTestWorld::with_first_backup();
     world.add_cluster(2);
     let left_behind = lease(9);
     let parent = world.state.cluster(&cluster(1)).unwrap().head.sequence;

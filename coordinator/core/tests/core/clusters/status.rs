@@ -2,18 +2,20 @@
 
 use proto_types::LogTime;
 
-use crate::scenario::{CommitDraft, CoreTestWorld, bundle, cluster, lease, proved, seq, unproved};
+use crate::scenario::{
+    CommitDraft, CoreTestWorld, bundle, cluster, complete, incomplete, lease, seq,
+};
 
 #[test]
 fn status_reports_newest_and_last_complete_backup() {
     let mut world = CoreTestWorld::new();
     world.add_cluster(2);
     let status = world.state.cluster_status(&cluster(1)).unwrap();
-    assert!(status.newest.is_none() && status.newest_proved.is_none());
+    assert!(status.newest.is_none() && status.newest_complete.is_none());
     world.commit_first(1);
-    for proofs in [vec![proved("vault"), unproved("consul")], vec![]] {
+    for source_statuses in [vec![complete("vault"), incomplete("consul")], vec![]] {
         let mut draft = CommitDraft::unchanged(&world, 1);
-        draft.commit.proofs = proofs;
+        draft.commit.source_statuses = source_statuses;
         world.ok(draft.command());
     }
     world.open(1);
@@ -23,8 +25,8 @@ fn status_reports_newest_and_last_complete_backup() {
     let status = &all[0];
     assert_eq!(status.cluster.name, "c1");
     assert_eq!(status.newest.unwrap().sequence, seq(3));
-    assert_eq!(status.newest_proved.unwrap().sequence, seq(1));
-    assert_eq!((status.points, status.uploads, status.findings), (3, 1, 0));
+    assert_eq!(status.newest_complete.unwrap().sequence, seq(1));
+    assert_eq!((status.backups, status.uploads, status.findings), (3, 1, 0));
     assert!(world.state.cluster_status(&cluster(5)).is_none());
 }
 
@@ -41,8 +43,8 @@ fn status_finds_backup_at_point_in_time() {
     let at = |ms: u64| {
         world
             .state
-            .point_at(&cluster(1), LogTime::from_millis(ms))
-            .map(|point| point.sequence.get())
+            .backup_at(&cluster(1), LogTime::from_millis(ms))
+            .map(|backup| backup.sequence.get())
     };
     assert_eq!(at(999_999), None);
     assert_eq!(at(1_000_000), Some(1));
@@ -50,13 +52,13 @@ fn status_finds_backup_at_point_in_time() {
     assert_eq!(at(1_002_000), Some(3));
     assert_eq!(at(u64::MAX), Some(4));
     // Listing one cluster's backups excludes those of the adjacent cluster.
-    let of_two: Vec<_> = world.state.points(&cluster(2)).map(|point| point.sequence).collect();
+    let of_two: Vec<_> = world.state.backups(&cluster(2)).map(|backup| backup.sequence).collect();
     assert_eq!(of_two, [seq(1)]);
 }
 
 #[test]
 fn status_lists_required_bundles() {
-    let world = CoreTestWorld::with_first_point();
+    let world = CoreTestWorld::with_first_backup();
     let mut needed: Vec<_> = world
         .state
         .bundles_of(world.head(1).unwrap())

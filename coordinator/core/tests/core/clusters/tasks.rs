@@ -4,9 +4,9 @@ use coordinator_core::limits::{OPEN_RUNS_PER_CLUSTER_MAX, TASKS_MAX};
 use coordinator_core::{
     AcquireEpoch, Actor, AgentSchedules, AgentVersion, ClockJump, Command, CommitOrigin,
     CreateTask, CronSchedule, EndReadLease, Field, FreezeTime, Limit, MANAGEMENT_LEVEL,
-    OpenReadLease, OperatorRole, Outcome, PendingChange, PolicySelectorTerm, RaiseLevel,
-    ReadPurpose, RecordAgent, RecordDrill, RecordSchedules, Refusal, RequestChange, RetentionRule,
-    State, TaskKind, TaskRef, TaskRunState, UpdateTask,
+    OpenReadLease, Outcome, PendingChange, PolicySelectorTerm, RaiseLevel, ReadPurpose,
+    RecordAgent, RecordDrill, RecordSchedules, Refusal, RequestChange, RetentionRule, State,
+    TaskKind, TaskRef, TaskRunState, UpdateTask, UserRole,
 };
 use proto_types::{Code, DrillDepth, Epoch, Level, LogIndex, LogTime};
 
@@ -17,7 +17,7 @@ use crate::retention::pruning::{
     activate_policies, admin, approve_and_perform, everywhere, numbers, prune, run_as, set,
 };
 use crate::scenario::{
-    CommitDraft, CoreTestWorld, HOUR_MS, cluster, instance, lease, nodes, register, seq, unproved,
+    CommitDraft, CoreTestWorld, HOUR_MS, cluster, incomplete, instance, lease, nodes, register, seq,
 };
 use TaskRunState::{Canceled, Expired, Failed, Pending, Running, Succeeded, Unsupported};
 
@@ -32,7 +32,7 @@ pub(crate) fn agent_at(n: u8, level: Level) -> Command {
 
 /// Returns a world whose cluster 1 has one backup and an agent that runs tasks.
 pub(crate) fn world() -> CoreTestWorld {
-    let mut world = CoreTestWorld::with_first_point();
+    let mut world = CoreTestWorld::with_first_backup();
     world.ok(agent_at(1, MANAGEMENT_LEVEL));
     world
 }
@@ -169,7 +169,7 @@ fn task_selects_clusters_by_id_and_label() {
         assert!(selected.eq(expected.iter().copied().map(cluster)), "{task:?}");
     }
     let of_backup = |n, task| CreateTask { sequence: Some(seq(n)), ..task };
-    let unknown = Refusal::PointUnknown { cluster: cluster(1), sequence: seq(2) };
+    let unknown = Refusal::BackupUnknown { cluster: cluster(1), sequence: seq(2) };
     for (task, refusal) in [
         (selecting("env", &["dev"], false), Refusal::NoClusterSelected),
         (backup_of(&[1, 3]), Refusal::ClusterUnknown { cluster: cluster(3) }),
@@ -182,7 +182,7 @@ fn task_selects_clusters_by_id_and_label() {
     ] {
         assert_eq!(world.refused(Command::CreateTask(task)), refusal);
     }
-    let ann = Actor::Operator { name: "ann".to_owned(), role: OperatorRole::Operator };
+    let ann = Actor::User { name: "ann".to_owned(), role: UserRole::Operator };
     run_as(&mut world, ann, Command::CreateTask(backup_of(&[1])));
     assert_eq!(world.state.tasks().next_back().unwrap().1.created_by, "ann");
 }
@@ -199,9 +199,9 @@ fn run_succeeds_once_with_a_complete_backup() {
     let mut refused = requested(&world, &[task]);
     refused.commit.sequence = seq(9);
     world.refused(refused.command());
-    let mut incomplete = requested(&world, &[task]);
-    incomplete.commit.proofs = vec![unproved("directory")];
-    world.ok(incomplete.command());
+    let mut draft = requested(&world, &[task]);
+    draft.commit.source_statuses = vec![incomplete("directory")];
+    world.ok(draft.command());
     assert_eq!(runs(&world, task), [(Running, 3)]);
 
     for _ in 0..2 {
@@ -339,7 +339,7 @@ fn snapshot_restore_keeps_history_and_drops_tasks() {
     assert_eq!(new.drills(&cluster(1)), old.drills(&cluster(1)));
     let row = old.cluster(&cluster(1)).unwrap();
     assert_eq!(new.backup_coverage(row), old.backup_coverage(row));
-    assert!(new.newest_point(&cluster(1)).unwrap().is_requested);
+    assert!(new.newest_backup(&cluster(1)).unwrap().is_requested);
     assert!(round_trip(&new) == new);
 }
 
@@ -348,7 +348,7 @@ fn downgrade_drops_tasks_but_never_drills() {
     let mut world = busy_world();
     let old = world.state.downgraded().unwrap();
     assert_eq!((old.level(), old.tasks().count()), (Level::new(6), 0));
-    assert!(old.points(&cluster(1)).map(|point| point.is_requested).eq([false, false]));
+    assert!(old.backups(&cluster(1)).map(|backup| backup.is_requested).eq([false, false]));
     assert!(old.reads().map(|(_, lease)| lease.purpose).eq([ReadPurpose::Drill]));
     // The decoder rejects the new rows below level 8.
     assert!(round_trip(&old) == old);

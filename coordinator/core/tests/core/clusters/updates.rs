@@ -11,7 +11,7 @@ use proto_types::ClusterId;
 use crate::scenario::CoreTestWorld;
 
 /// Maximum number of backups to compare. With more, the comparison would dominate the test time.
-const POINTS_MAX: usize = 400;
+const BACKUPS_MAX: usize = 400;
 
 /// A client's view of the state: a text value for each cluster and name.
 type ClientStateView = BTreeMap<(Option<ClusterId>, String), String>;
@@ -31,9 +31,9 @@ fn client_view(state: &State) -> Option<ClientStateView> {
         let party = state.principal(&coordinator_core::PrincipalId::Agent(row.id));
         let is_revoked = party.is_some_and(coordinator_core::PrincipalRow::is_revoked);
         mirror.insert((Some(row.id), String::new()), cluster_text(row, is_revoked));
-        state.points(&row.id).nth(POINTS_MAX).is_none().then_some(())?;
-        for point in state.points(&row.id) {
-            mirror.insert((Some(row.id), point.sequence.to_string()), point.index.to_string());
+        state.backups(&row.id).nth(BACKUPS_MAX).is_none().then_some(())?;
+        for backup in state.backups(&row.id) {
+            mirror.insert((Some(row.id), backup.sequence.to_string()), backup.index.to_string());
         }
     }
     for (key, row) in state.findings() {
@@ -56,9 +56,9 @@ pub(crate) fn check(before: &State, after: &State, events: &[Event]) {
         return;
     };
     let remaining = before.clusters().filter(|row| after.cluster(&row.id).is_some());
-    let points = remaining.flat_map(|row| before.points(&row.id));
-    let pruned = points.filter(|row| after.point(&row.cluster, row.sequence).is_none());
-    assert_eq!(before.watch_snapshot().pruned_points(&updates), pruned.collect::<Vec<_>>());
+    let backups = remaining.flat_map(|row| before.backups(&row.id));
+    let pruned = backups.filter(|row| after.backup(&row.cluster, row.sequence).is_none());
+    assert_eq!(before.watch_snapshot().pruned_backups(&updates), pruned.collect::<Vec<_>>());
     for update in updates {
         let (row, was) = (update.cluster.as_deref(), mirror.len());
         let id = row.map(|row| row.id);
@@ -68,15 +68,15 @@ pub(crate) fn check(before: &State, after: &State, events: &[Event]) {
             StateUpdateKind::Cluster { is_revoked, .. } => {
                 put(String::new(), cluster_text(row.unwrap(), *is_revoked))
             }
-            StateUpdateKind::Point(point, counts) => {
-                assert_eq!(*counts, after.bundle_counts(point));
-                put(point.sequence.to_string(), point.index.to_string())
+            StateUpdateKind::Backup(backup, counts) => {
+                assert_eq!(*counts, after.bundle_counts(backup));
+                put(backup.sequence.to_string(), backup.index.to_string())
             }
             StateUpdateKind::Finding(key, row) => put(format!("{key:?}"), finding_text(row)),
             StateUpdateKind::FindingCleared(key, _) => {
                 assert!(mirror.remove(&(id, format!("{key:?}"))).is_some())
             }
-            StateUpdateKind::PointsRemoved(sequences) => {
+            StateUpdateKind::BackupsRemoved(sequences) => {
                 for sequence in sequences {
                     mirror.remove(&(id, sequence.to_string()));
                 }
@@ -94,16 +94,16 @@ pub(crate) fn check(before: &State, after: &State, events: &[Event]) {
 /// Uses enough backups for multi-level maps, whose shared subtrees the diff skips.
 #[test]
 fn updates_cover_only_the_applied_entry() {
-    let mut world = CoreTestWorld::with_first_point();
+    let mut world = CoreTestWorld::with_first_backup();
     world.add_cluster(2);
     world.commit_first(2);
-    for n in [1, 2].into_iter().cycle().take(POINTS_MAX) {
+    for n in [1, 2].into_iter().cycle().take(BACKUPS_MAX) {
         let before = world.state.watch_snapshot();
         world.commit_unchanged(n);
         let updates = before.updates(&world.state).unwrap();
         let [update] = &updates[..] else { panic!("{updates:?}") };
         assert!(
-            matches!(&update.what, StateUpdateKind::Point(point, _) if Some(&**point) == world.head(n))
+            matches!(&update.what, StateUpdateKind::Backup(backup, _) if Some(&**backup) == world.head(n))
         );
     }
 }

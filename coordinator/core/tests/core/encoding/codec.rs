@@ -181,7 +181,7 @@ fn state_with_missing_or_duplicate_row_is_rejected() {
 
 #[test]
 fn state_with_inconsistent_cluster_head_is_rejected() {
-    let mut world = CoreTestWorld::with_first_point();
+    let mut world = CoreTestWorld::with_first_backup();
     world.commit_unchanged(1);
     let mut all = rows(&state_bytes(&world.state));
     assert_eq!(all.pop().unwrap()[0], 0x22, "the newest point is the last row");
@@ -251,12 +251,12 @@ fn entries_at_their_bounds_stay_under_4_kib() {
 #[test]
 fn entries_of_commits_are_never_longer_than_estimated() {
     // Repack more than 120 bundles, with an increasing number of keys.
-    let mut world = CoreTestWorld::with_first_point();
-    for point in 2..=18_u64 {
+    let mut world = CoreTestWorld::with_first_backup();
+    for backup in 2..=18_u64 {
         let lease = world.open(1);
         let mut draft = CommitDraft::delta(&world, 1, lease);
         for n in 0..6 {
-            draft.add_labelled(BundleKind::Config, format!("c{point}-{n}"));
+            draft.add_labelled(BundleKind::Config, format!("c{backup}-{n}"));
         }
         world.ok(draft.command());
     }

@@ -7,18 +7,19 @@ use std::path::Path;
 
 use coordinator_core::{
     AbandonRestore, AccessProblem, AcquireEpoch, AddNode, AnnounceObject, BeginVoterChange,
-    BundleLocation, BundlePrefix, ClearFinding, ClockJump, Command, ConfirmTime, CreateJoinToken,
-    EndReadLease, EndUpload, ExpireLeases, ExpireSessions, Field, FindingKey, FindingScope,
-    FinishRestore, FreezeTime, HeaderField, HeaderProblem, KeysProblem, Limit, MoveNode, Outcome,
-    Proof, ProofState, RaiseFinding, RaiseLevel, RecordHolders, RecordObjects, RecoverByForce,
+    BundleLocation, BundlePrefix, ClearFinding, ClockJump, Command, Completeness, ConfirmTime,
+    CreateJoinToken, EndReadLease, EndUpload, ExpireLeases, ExpireSessions, Field, FindingKey,
+    FindingScope, FinishRestore, FreezeTime, HeaderField, HeaderProblem, KeysProblem, Limit,
+    MoveNode, Outcome, RaiseFinding, RaiseLevel, RecordHolders, RecordObjects, RecoverByForce,
     RedeemJoinToken, Refusal, RemoveNode, RenewLease, Request, RestorePiece, RestoreProblem, Role,
-    SealSnapshot, SetAuthority, SetBundleLocation, State, UploadEnd, VoterChangeRef, codec,
+    SealSnapshot, SetAuthority, SetBundleLocation, SourceStatus, State, UploadEnd, VoterChangeRef,
+    codec,
 };
 use proto_types::{Epoch, Level, LogIndex, LogTime, NodeId, Severity};
 
 use crate::scenario::{
-    CommitDraft, CoreTestWorld, FLEET, bundle, cluster, dek, init_fleet, instance, lease, nodes,
-    open_read, open_upload, proved, register, seq, session,
+    CommitDraft, CoreTestWorld, FLEET, bundle, cluster, complete, dek, init_fleet, instance, lease,
+    nodes, open_read, open_upload, register, seq, session,
 };
 
 /// Parses the `name: hex` lines of a fixture file.
@@ -58,25 +59,25 @@ fn jump_back() -> ClockJump {
 
 /// Returns at least one request for every command, some with a session and some without.
 pub(crate) fn requests() -> Vec<(String, Request)> {
-    let mut world = CoreTestWorld::with_first_point();
+    let mut world = CoreTestWorld::with_first_backup();
     let upload = world.open(1);
     let mut delta = CommitDraft::delta(&world, 1, upload);
     delta.dropped.push(bundle("w1"));
-    delta.commit.proofs = vec![
-        proved("directory"),
-        Proof {
+    delta.commit.source_statuses = vec![
+        complete("directory"),
+        SourceStatus {
             source: "vault".to_owned(),
-            state: ProofState::Unproved { reason: "why".to_owned() },
+            state: Completeness::Incomplete { reason: "why".to_owned() },
         },
-        Proof {
+        SourceStatus {
             source: "consul".to_owned(),
-            state: ProofState::Failed { reason: "how".to_owned() },
+            state: Completeness::Failed { reason: "how".to_owned() },
         },
     ];
     let mut in_bucket = CommitDraft::delta(&world, 1, upload);
     in_bucket.bundle('c').in_bucket = true;
     let mut statement = CommitDraft::unchanged(&world, 1);
-    statement.commit.proofs.clear();
+    statement.commit.source_statuses.clear();
     let key = |scope| FindingKey {
         scope,
         kind: "key-missing".to_owned(),
@@ -387,23 +388,23 @@ pub(crate) fn outcomes() -> Vec<(String, Outcome)> {
         ("keys_ordered".to_owned(), Outcome::KeysOrdered { kek: 2, dek: 3 }),
         (
             "enrol_token_created".to_owned(),
-            Outcome::EnrolTokenCreated { cluster: Some(cluster(1)), expires: time },
+            Outcome::EnrollTokenCreated { cluster: Some(cluster(1)), expires: time },
         ),
         (
             "enrol_token_created-many".to_owned(),
-            Outcome::EnrolTokenCreated { cluster: None, expires: time },
+            Outcome::EnrollTokenCreated { cluster: None, expires: time },
         ),
         ("enrolled".to_owned(), Outcome::Enrolled { cluster: Some(cluster(1)), generation: 2 }),
         ("enrolled-operator".to_owned(), Outcome::Enrolled { cluster: None, generation: 2 }),
-        ("enrolment_pending".to_owned(), Outcome::EnrolmentPending { cluster: cluster(1) }),
+        ("enrolment_pending".to_owned(), Outcome::EnrollmentPending { cluster: cluster(1) }),
         ("certificate_recorded".to_owned(), Outcome::CertificateRecorded { generation: 2 }),
         ("party_revoked".to_owned(), Outcome::PartyRevoked { was_known: true }),
-        ("enrolment_decided".to_owned(), Outcome::EnrolmentDecided { approved: true }),
+        ("enrolment_decided".to_owned(), Outcome::EnrollmentDecided { approved: true }),
         ("act_requested".to_owned(), Outcome::ChangeRequested { change_id: LogIndex::new(7) }),
         ("act_decided".to_owned(), Outcome::ChangeDecided { approved: true, due: time }),
         ("act_performed".to_owned(), Outcome::ChangePerformed),
         ("act_delay_set".to_owned(), Outcome::ChangeDelaySet { delay_ms: 9 }),
-        ("point_held".to_owned(), Outcome::PointHeld { until: time }),
+        ("point_held".to_owned(), Outcome::BackupHeld { until: time }),
         ("retention_set".to_owned(), Outcome::RetentionSet { change_id: None, withdrawn: None }),
         (
             "retention_set-waits".to_owned(),
@@ -414,7 +415,7 @@ pub(crate) fn outcomes() -> Vec<(String, Outcome)> {
         ),
         ("agent_recorded".to_owned(), Outcome::AgentRecorded),
         ("enrol_token_revoked".to_owned(), Outcome::EnrollTokenRevoked),
-        ("points_removed".to_owned(), Outcome::PointsRemoved { removed: 5 }),
+        ("points_removed".to_owned(), Outcome::BackupsRemoved { removed: 5 }),
         ("task_created".to_owned(), Outcome::TaskCreated { task: index }),
         ("task_updated".to_owned(), Outcome::TaskUpdated { is_running: true }),
         ("task_runs_ended".to_owned(), Outcome::TaskRunsEnded { ended: 3 }),
@@ -441,7 +442,7 @@ pub(crate) fn refusals() -> Vec<(String, Refusal)> {
         ("cluster_name_taken", Refusal::ClusterNameTaken { name: "c1".to_owned(), cluster }),
         ("kube_system_uid_taken", Refusal::KubeSystemUidTaken { uid: "u".to_owned(), cluster }),
         ("cluster_unknown", Refusal::ClusterUnknown { cluster }),
-        ("point_unknown", Refusal::PointUnknown { cluster, sequence }),
+        ("point_unknown", Refusal::BackupUnknown { cluster, sequence }),
         (
             "stale_epoch",
             Refusal::StaleEpoch { cluster, offered: Epoch::new(1), current: Epoch::new(2) },
@@ -454,7 +455,7 @@ pub(crate) fn refusals() -> Vec<(String, Refusal)> {
         ("lease_required", Refusal::LeaseRequired),
         ("upload_first", Refusal::UploadFirst),
         ("session_expired", Refusal::SessionExpired { session: session(1), number: 5 }),
-        ("first_point_unchanged", Refusal::FirstPointUnchanged { cluster }),
+        ("first_point_unchanged", Refusal::FirstBackupUnchanged { cluster }),
         ("bad_statement", Refusal::BadStatement { cluster, sequence }),
         ("bundle_repeated", Refusal::BundleRepeated { bundle }),
         ("dropped_unknown", Refusal::DroppedUnknown { prefix: BundlePrefix::of(&bundle) }),
@@ -484,7 +485,7 @@ pub(crate) fn refusals() -> Vec<(String, Refusal)> {
         ("authority_missing", Refusal::AuthorityMissing),
         ("level_too_low", Refusal::LevelTooLow { needed: Level::new(2), active: Level::new(1) }),
         ("time_frozen", Refusal::TimeFrozen),
-        ("enrol_token_refused", Refusal::EnrolTokenRefused),
+        ("enrol_token_refused", Refusal::EnrollTokenRefused),
         ("signing_key_differs", Refusal::SigningKeyDiffers { cluster }),
         ("certificate_void", Refusal::CertificateVoid),
         ("own_certificate", Refusal::OwnCertificate),
@@ -510,7 +511,13 @@ pub(crate) fn refusals() -> Vec<(String, Refusal)> {
             refusals.push((format!("{name}-{at}"), refusal));
         }
     };
-    let named = |word: &dyn std::fmt::Debug| format!("{word:?}").to_lowercase();
+    // The fixtures keep the names that these variants had when they were released.
+    let named = |word: &dyn std::fmt::Debug| match format!("{word:?}").to_lowercase().as_str() {
+        "sourcestatuses" => "proofs".to_owned(),
+        "username" => "operatorname".to_owned(),
+        name @ ("enrollttl" | "enrollcount" | "enrolltokens") => name.replace("enroll", "enrol"),
+        name => name.to_owned(),
+    };
     let fields =
         Field::ALL.iter().map(|field| (named(field), Refusal::InvalidField { field: *field }));
     word("invalid_field", fields.collect());
@@ -549,7 +556,7 @@ pub(crate) fn refusals() -> Vec<(String, Refusal)> {
 
 /// Returns a small state with a row of every kind.
 pub(crate) fn state() -> State {
-    let mut world = CoreTestWorld::with_first_point();
+    let mut world = CoreTestWorld::with_first_backup();
     world.ok(register(2));
     world.now_ms += 10;
     world.commit_delta(1);
@@ -572,7 +579,7 @@ pub(crate) fn state() -> State {
 
 /// Returns a state with added and removed nodes and a membership change in progress.
 pub(crate) fn state_of_members() -> State {
-    let mut world = CoreTestWorld::with_first_point();
+    let mut world = CoreTestWorld::with_first_backup();
     let add = |name: &str| {
         Command::AddNode(AddNode { name: name.to_owned(), address: format!("{name}:7410") })
     };
@@ -597,12 +604,12 @@ pub(crate) fn state_of_restore() -> State {
 
 /// Returns a state restored from a snapshot.
 pub(crate) fn state_restored() -> State {
-    crate::recovery::restore::restored(&CoreTestWorld::with_first_point().state, &[1, 2, 9]).state
+    crate::recovery::restore::restored(&CoreTestWorld::with_first_backup().state, &[1, 2, 9]).state
 }
 
 /// Returns a state in which a forced recovery left only node 1.
 pub(crate) fn state_recovered() -> State {
-    let mut world = CoreTestWorld::with_first_point();
+    let mut world = CoreTestWorld::with_first_backup();
     world.voters = nodes(&[1]);
     world.ok(Command::RecoverByForce(Box::new(RecoverByForce {
         node: NodeId::new(1),
@@ -615,7 +622,7 @@ pub(crate) fn state_recovered() -> State {
 }
 /// Returns a state with a migration to the bucket in progress and with scheduled snapshots.
 pub(crate) fn state_of_bucket() -> State {
-    let mut world = CoreTestWorld::with_first_point();
+    let mut world = CoreTestWorld::with_first_backup();
     world.ok(crate::backups::bucket::begin(BundleLocation::Bucket));
     let upload = world.open(1);
     for label in ["c2", "m2"] {
@@ -685,7 +692,7 @@ fn frozen_requests_of_version_1_are_read_and_written() {
             Command::OpenUpload(_) => 3,
             Command::RenewLease(_) => 4,
             Command::EndUpload(_) => 5,
-            Command::CommitPoint(_) => 6,
+            Command::CommitBackup(_) => 6,
             Command::OpenReadLease(_) => 7,
             Command::EndReadLease(_) => 8,
             Command::ExpireLeases(_) => 9,
@@ -718,19 +725,19 @@ fn frozen_requests_of_version_1_are_read_and_written() {
             Command::ConfirmTime(_) => 35,
             Command::RecordEvent(_) => 36,
             Command::Keys(_) => 46,
-            Command::CreateEnrolToken(_) => 37,
-            Command::RedeemEnrolToken(_) => 38,
+            Command::CreateEnrollToken(_) => 37,
+            Command::RedeemEnrollToken(_) => 38,
             Command::RecordCertificate(_) => 39,
             Command::RevokeParty(_) => 40,
-            Command::DecideEnrolment(_) => 41,
+            Command::DecideEnrollment(_) => 41,
             Command::RequestChange(_) => 42,
             Command::DecideChange(_) => 43,
             Command::PerformChange(_) => 44,
             Command::SetChangeDelay(_) => 45,
-            Command::HoldPoint(_) => 47,
+            Command::HoldBackup(_) => 47,
             Command::SetPolicies(_) => 48,
             Command::SetLabels(_) => 49,
-            Command::RemovePoints(_) => 50,
+            Command::RemoveBackups(_) => 50,
             Command::RecordAgent(_) => 51,
             Command::RevokeEnrollToken(_) => 53,
             Command::RecordSchedules(_) => 54,
@@ -796,7 +803,7 @@ fn frozen_state_of_version_1_is_read_and_written() {
     let raised = state_raised_and_frozen();
     let audited = crate::audit::state();
     let keys = crate::access::keys::state();
-    let enrolment = crate::access::enrollment::state();
+    let enrollment = crate::access::enrollment::state();
     let pending_changes = crate::retention::pending_changes::state();
     let carried = crate::backups::inline_bundles::state();
     let erased = crate::retention::erasure::state();
@@ -819,7 +826,7 @@ fn frozen_state_of_version_1_is_read_and_written() {
         ("state-raised", &raised),
         ("state-audited", &audited),
         ("state-keys", &keys),
-        ("state-enrolment", &enrolment),
+        ("state-enrolment", &enrollment),
         ("state-acts", &pending_changes),
         ("state-carried", &carried),
         ("state-erased", &erased),
@@ -845,7 +852,7 @@ fn frozen_state_of_version_1_is_read_and_written() {
     assert!(codec::read_state(&mut &frozen["state-raised"][..]).unwrap() == raised);
     assert!(codec::read_state(&mut &frozen["state-audited"][..]).unwrap() == audited);
     assert!(codec::read_state(&mut &frozen["state-keys"][..]).unwrap() == keys);
-    assert!(codec::read_state(&mut &frozen["state-enrolment"][..]).unwrap() == enrolment);
+    assert!(codec::read_state(&mut &frozen["state-enrolment"][..]).unwrap() == enrollment);
     assert!(codec::read_state(&mut &frozen["state-acts"][..]).unwrap() == pending_changes);
     assert!(codec::read_state(&mut &frozen["state-carried"][..]).unwrap() == carried);
     assert!(codec::read_state(&mut &frozen["state-erased"][..]).unwrap() == erased);

@@ -70,7 +70,7 @@ fn membership_recognizes_added_voter_without_bundles() {
     let (node, name) = (NodeId::new(1), "one".to_owned());
     world.ok(Command::MoveNode(MoveNode { node, name, address: "10.0.0.9:1".to_owned() }));
     assert_eq!(known(&world, &[1, 2, 3, 4]), [false, true], "moved before it ever ran");
-    let world = CoreTestWorld::with_first_point();
+    let world = CoreTestWorld::with_first_backup();
     assert_eq!(known(&world, &[1, 2, 3]), [true, false], "by what it holds");
 }
 
@@ -124,7 +124,7 @@ fn membership_changes_one_voter_at_a_time() {
 
 #[test]
 fn invariant_b1_new_quorum_must_hold_every_bundle() {
-    let mut world = CoreTestWorld::with_first_point();
+    let mut world = CoreTestWorld::with_first_backup();
     // Each bundle has three holders. Five voters need three, and six voters need four.
     world.voters = nodes(&[1, 2, 3, 4, 5]);
     world.ok(add("six", 6));
@@ -142,7 +142,7 @@ fn invariant_b1_new_quorum_must_hold_every_bundle() {
 
 #[test]
 fn invariant_b1_commits_need_both_quorums_after_lock() {
-    let mut world = CoreTestWorld::with_first_point();
+    let mut world = CoreTestWorld::with_first_backup();
     world.ok(add("four", 4));
     world.ok(change(&[1, 2, 3, 4]));
     let lease = world.open(1);
@@ -163,7 +163,7 @@ fn invariant_b1_commits_need_both_quorums_after_lock() {
 
 #[test]
 fn invariant_b1_copies_on_removed_node_are_ignored() {
-    let mut world = CoreTestWorld::with_first_point();
+    let mut world = CoreTestWorld::with_first_backup();
     world.ok(Command::RecordHolders(RecordHolders {
         node: NodeId::new(1),
         present: vec![],

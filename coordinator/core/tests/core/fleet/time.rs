@@ -28,7 +28,7 @@ fn expire_sessions() -> Command {
 
 /// Returns a world with an upload lease, a read lease and a session.
 fn world() -> CoreTestWorld {
-    let mut world = CoreTestWorld::with_first_point();
+    let mut world = CoreTestWorld::with_first_backup();
     world.ok(open_upload(1, Epoch::new(1), lease(9), seq(1)));
     world.open_read(1, lease(8), 1);
     let request = world.request(register(2));

@@ -2,8 +2,8 @@
 
 use coordinator_core::RetentionRule::Daily;
 use coordinator_core::{
-    ClockJump, Command, ConfirmTime, CurrentTime, FreezeTime, HoldPoint, Outcome, PROTECTION_LEVEL,
-    RaiseLevel, State, TIME_CORRECTION_LEVEL,
+    ClockJump, Command, ConfirmTime, CurrentTime, FreezeTime, HoldBackup, Outcome,
+    PROTECTION_LEVEL, RaiseLevel, State, TIME_CORRECTION_LEVEL,
 };
 use proto_types::{Level, LogTime};
 
@@ -19,7 +19,7 @@ fn day(days: u64) -> u64 {
 }
 
 fn world_at(level: Level) -> CoreTestWorld {
-    let mut world = CoreTestWorld::with_first_point();
+    let mut world = CoreTestWorld::with_first_backup();
     activate_policies(&mut world, everywhere(&[(Daily, 30)]));
     raise(&mut world, level);
     world.now_ms = FRIDAY;
@@ -57,7 +57,7 @@ fn jump_and_confirm(world: &mut CoreTestWorld, clocks_ms: u64) {
 
 /// Returns the commit times from backup 2 on.
 fn times(world: &CoreTestWorld) -> Vec<u64> {
-    world.state.points(&cluster(1)).skip(1).map(|point| point.committed.as_millis()).collect()
+    world.state.backups(&cluster(1)).skip(1).map(|backup| backup.committed.as_millis()).collect()
 }
 
 fn covered_since(state: &State) -> u64 {
@@ -162,7 +162,7 @@ fn sabotage_by_setting_time_back_deletes_nothing() {
         back_up(&mut world, day(days));
     }
     let until = LogTime::from_millis(day(6));
-    world.ok(Command::HoldPoint(HoldPoint { cluster: cluster(1), sequence: seq(2), until }));
+    world.ok(Command::HoldBackup(HoldBackup { cluster: cluster(1), sequence: seq(2), until }));
     let requested = admin(&mut world, "ann", set(everywhere(&[(Daily, 1)])));
     assert!(matches!(requested, Outcome::RetentionSet { change_id: Some(_), .. }), "{requested:?}");
     let due = |world: &CoreTestWorld| world.state.pending_changes().next().unwrap().1.due;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use coordinator_core::{
     BucketInventory, BundleLocation, CATALOG_LEVEL, CatalogListing, CatalogMerge, CatalogRecord,
-    Command, CommitContent, FindingScope, HoldPoint, Outcome, PendingChange, RECOVERY_LEVEL,
+    Command, CommitContent, FindingScope, HoldBackup, Outcome, PendingChange, RECOVERY_LEVEL,
     RaiseLevel, RecordExtent, RecordName, RecoveredCluster, RegisterCluster, RequestChange,
     RetentionRule, SetBundleLocation, SnapshotRow, State, UnknownBackups,
 };
@@ -142,7 +142,7 @@ fn catalog_keeps_objects_uploaded_during_the_snapshot() {
     fleet.commit(&CommitDraft::unchanged(&fleet.world, 1));
     let (state, report) = fleet.recover(snapshot);
     assert_eq!(report.added, [seq(2), seq(3)]);
-    assert_eq!(state.newest_proved_point(&cluster(1)).unwrap().sequence, seq(3));
+    assert_eq!(state.newest_complete_backup(&cluster(1)).unwrap().sequence, seq(3));
     assert_eq!(state.objects_to_delete().count(), 0);
 }
 
@@ -171,7 +171,7 @@ fn invariant_k3_catalog_rejects_backups_with_wrong_headers() {
         fleet.headers.extend(headers_of(&draft));
         let (state, report) = fleet.recover(snapshot);
         assert_eq!((report.added, report.rejected), (vec![], vec![seq(2)]));
-        assert_eq!(state.points(&cluster(1)).count(), 1);
+        assert_eq!(state.backups(&cluster(1)).count(), 1);
     }
 }
 
@@ -193,7 +193,7 @@ fn invariant_k3_catalog_cannot_approve_a_signing_key() {
     fleet.commit(&draft);
     let (state, report) = fleet.recover(snapshot);
     assert_eq!((report.added, report.new_signing_key), (vec![seq(2)], Some(public_key(&key))));
-    assert_eq!(state.newest_proved_point(&cluster(1)).unwrap().sequence, seq(1));
+    assert_eq!(state.newest_complete_backup(&cluster(1)).unwrap().sequence, seq(1));
     let mut findings = state.findings_of(FindingScope::Cluster(cluster(1)));
     assert!(findings.any(|(key, _)| key.kind == "key-lineage-unapproved"));
 }
@@ -208,7 +208,7 @@ fn catalog_backups_without_their_bundles_are_not_restorable() {
     }
     let (state, report) = fleet.recover(snapshot);
     assert_eq!(report.added, [seq(3), seq(4)]);
-    assert_eq!(state.newest_proved_point(&cluster(1)).unwrap().sequence, seq(1));
+    assert_eq!(state.newest_complete_backup(&cluster(1)).unwrap().sequence, seq(1));
 }
 
 #[test]
@@ -226,7 +226,7 @@ fn catalog_record_that_is_damaged_or_renamed_is_refused() {
 }
 
 fn manifests(state: &State) -> Vec<BundleId> {
-    state.points(&cluster(1)).map(|point| point.manifest).collect()
+    state.backups(&cluster(1)).map(|backup| backup.manifest).collect()
 }
 
 #[test]
@@ -236,7 +236,7 @@ fn catalog_keeps_both_histories_in_commit_order() {
         let (image, mut expected) = (fleet.snapshot(), vec![bundle("m1")]);
         expected.extend((0..3).map(|_| fleet.repack_in("lost")));
         let until = LogTime::from_millis(fleet.world.now_ms + 3_600_000);
-        fleet.world.ok(Command::HoldPoint(HoldPoint {
+        fleet.world.ok(Command::HoldBackup(HoldBackup {
             cluster: cluster(1),
             sequence: seq(2),
             until,
@@ -251,12 +251,12 @@ fn catalog_keeps_both_histories_in_commit_order() {
         let (state, report) = fleet.recover(if is_snapshot_old { image } else { fleet.snapshot() });
         assert!(report.is_forked && report.rejected.is_empty(), "{report:?}");
         assert_eq!(manifests(&state), expected, "{count} {is_snapshot_old}");
-        let points: Vec<_> = state.points(&cluster(1)).collect();
-        assert!(points.is_sorted_by(|a, b| a.commit_position() < b.commit_position()));
+        let backups: Vec<_> = state.backups(&cluster(1)).collect();
+        assert!(backups.is_sorted_by(|a, b| a.commit_position() < b.commit_position()));
         // No number that either history used names a backup now.
-        assert_eq!(points[1].sequence, seq(count.max(3) + 2));
+        assert_eq!(backups[1].sequence, seq(count.max(3) + 2));
         let held: Vec<_> = state.holds_of(&cluster(1)).map(|(number, _)| number).collect();
-        assert_eq!(held, [points[1].sequence]);
+        assert_eq!(held, [backups[1].sequence]);
         assert_eq!((state.level(), state.downgraded_for(8)), (Level::new(9), None));
         assert!(!fleet.is_ahead_of((state, LogIndex::new(1))));
     }
@@ -274,7 +274,7 @@ fn catalog_orders_commits_with_an_old_log_time_last() {
     fleet.commit(&draft);
     let (state, _) = fleet.recover(fleet.snapshot());
     assert_eq!(manifests(&state), [bundle("m1"), lost, bundle("m1")]);
-    assert!(state.points(&cluster(1)).is_sorted_by_key(|point| point.committed));
+    assert!(state.backups(&cluster(1)).is_sorted_by_key(|backup| backup.committed));
 }
 
 #[test]
@@ -350,7 +350,7 @@ fn listing_tells_pruned_backups_from_damaged_ones() {
     *objects.get_mut(&(bundle("m4"), LogIndex::new(999))).unwrap() -= 1;
     let listing = fleet.listing(&[], &objects);
     let (state, id) = (listing.state(), cluster(1));
-    let absent = state.points(&id).map(|it| (it.sequence.get(), state.absent_of(it)));
+    let absent = state.backups(&id).map(|it| (it.sequence.get(), state.absent_of(it)));
     assert_eq!(absent.collect::<Vec<_>>(), [(1, 0), (3, 1), (4, 1), (5, 1)]);
     assert_eq!(listing.removed(cluster(1)).map(|it| it.sequence).collect::<Vec<_>>(), [seq(2)]);
 }
@@ -364,7 +364,7 @@ fn invariant_b7_missing_objects_never_drop_a_listed_backup() {
     fleet.write_full_record();
     fleet.headers.remove(&bundle("m2")).unwrap();
     let absent =
-        |state: &State| Vec::from_iter(state.points(&cluster(1)).map(|it| state.absent_of(it)));
+        |state: &State| Vec::from_iter(state.backups(&cluster(1)).map(|it| state.absent_of(it)));
     assert_eq!(absent(fleet.listing(&[], &fleet.inventory()).state()), [0, 1, 0, 0]);
     assert_eq!(absent(&fleet.recover(snapshot.clone()).0), [0, 1, 0, 0]);
 
@@ -394,7 +394,7 @@ fn listing_orders_two_histories_as_a_recovery_does() {
     assert!(listing.is_forked(cluster(1)));
     assert_eq!(manifests(listing.state()), [bundle("m1"), lost[0], lost[1], later]);
     let numbers =
-        |state: &State| state.points(&cluster(1)).map(|it| it.sequence).collect::<Vec<_>>();
+        |state: &State| state.backups(&cluster(1)).map(|it| it.sequence).collect::<Vec<_>>();
     assert_eq!(numbers(listing.state()), numbers(&fleet.recover(image).0));
 }
 

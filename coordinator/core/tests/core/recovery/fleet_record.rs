@@ -1,26 +1,26 @@
 //! Tests the fleet record, from which a fleet is recovered without a snapshot, and the names of claims.
 
 use coordinator_core::{
-    Command, EnrollGrant, FleetRecord, FleetRecordName, OperatorRole, PrincipalId, RECOVERY_LEVEL,
-    RaiseLevel, RecordExtent, RecordName, RecordedMember, RetentionRule, claim_name, newest_claim,
+    Command, EnrollGrant, FleetRecord, FleetRecordName, PrincipalId, RECOVERY_LEVEL, RaiseLevel,
+    RecordExtent, RecordName, RecordedMember, RetentionRule, UserRole, claim_name, newest_claim,
 };
 use proto_types::{LogIndex, LogTime, NodeId};
 
-use crate::access::enrollment::{self, create, redeem_as_operator, revoke};
+use crate::access::enrollment::{self, create, redeem_as_user, revoke};
 use crate::retention::pruning::{activate_policies, everywhere};
 use crate::scenario::{CoreTestWorld, cluster, seq, signing_key};
 
 fn bob() -> PrincipalId {
-    PrincipalId::Operator("bob".to_owned())
+    PrincipalId::User("bob".to_owned())
 }
 
 /// Returns a fleet with a CA, the user bob, and one backup of cluster 1.
 fn world() -> CoreTestWorld {
     let mut world = enrollment::world();
     world.ok(Command::RaiseLevel(RaiseLevel { to: RECOVERY_LEVEL }));
-    let (name, role) = ("bob".to_owned(), OperatorRole::Viewer);
-    world.ok(create(2, EnrollGrant::Operator { name, role, again: false }));
-    world.ok(redeem_as_operator(2, [8; 32]));
+    let (name, role) = ("bob".to_owned(), UserRole::Viewer);
+    world.ok(create(2, EnrollGrant::User { name, role, again: false }));
+    world.ok(redeem_as_user(2, [8; 32]));
     world.commit_first(1);
     world
 }
@@ -48,7 +48,7 @@ fn record_has_revocations_and_policies_but_no_backups() {
     assert!(state.is_certificate_revoked(&bob(), 1));
     assert!(state.authority().is_some() && state.policies().is_some());
     assert_eq!(state.policies(), world.state.policies());
-    assert_eq!((state.points(&cluster(1)).count(), state.bundles().count()), (0, 0));
+    assert_eq!((state.backups(&cluster(1)).count(), state.bundles().count()), (0, 0));
     assert_eq!(state.cluster(&cluster(1)).unwrap().sequence_floor, seq(1));
 }
 

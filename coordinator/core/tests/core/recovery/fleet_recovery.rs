@@ -119,8 +119,8 @@ fn invariant_k3_replaced_key_cannot_add_complete_backups() {
     fleet.repack();
     fleet.write_full_record();
     let state = merged(&fleet, &record_of(&genuine.state));
-    assert_eq!(state.points(&cluster(1)).count(), 2);
-    assert_eq!(state.newest_proved_point(&cluster(1)).unwrap().sequence, seq(1));
+    assert_eq!(state.backups(&cluster(1)).count(), 2);
+    assert_eq!(state.newest_complete_backup(&cluster(1)).unwrap().sequence, seq(1));
     let key = |state: &State| state.cluster(&cluster(1)).unwrap().signing_key;
     assert_eq!(key(&state), key(&genuine.state));
 }

@@ -38,7 +38,7 @@ fn add(name: &str) -> Command {
 
 #[test]
 fn recover_permanently_removes_all_other_nodes() {
-    let mut world = CoreTestWorld::with_first_point();
+    let mut world = CoreTestWorld::with_first_backup();
     world.ok(add("four"));
     world.ok(add("five"));
     world.ok(Command::RemoveNode(RemoveNode { node: NodeId::new(5) }));
@@ -73,7 +73,7 @@ fn recover_permanently_removes_all_other_nodes() {
         assert_eq!(row.holders, expected, "{id}");
     }
     let recovery = state.recoveries().next().unwrap();
-    assert_eq!((recovery.lost_bundles, recovery.lost_points), (1, 1));
+    assert_eq!((recovery.lost_bundles, recovery.lost_backups), (1, 1));
     assert_eq!(recovery.removed, nodes(&[2, 3, 4]));
     let (key, finding) = state.findings_of(FindingScope::Fleet).next().unwrap();
     assert_eq!((&*key.kind, &*key.subject), ("recovered-by-force", "1"));
@@ -104,7 +104,7 @@ fn recover_permanently_removes_all_other_nodes() {
 
 #[test]
 fn recover_lost_bundles_disqualify_backup_without_blocking_membership() {
-    let mut world = CoreTestWorld::with_first_point();
+    let mut world = CoreTestWorld::with_first_backup();
     world.commit_delta(1);
     let second: Vec<_> = world.head(1).unwrap().added.clone();
     // Node 1 never received the bundles that the second backup added.
@@ -116,14 +116,14 @@ fn recover_lost_bundles_disqualify_backup_without_blocking_membership() {
         absent,
         location: proto_types::LogIndex::new(0),
     }));
-    assert_eq!(world.state.newest_proved_point(&cluster(1)).unwrap().sequence, seq(2));
+    assert_eq!(world.state.newest_complete_backup(&cluster(1)).unwrap().sequence, seq(2));
     world.voters = nodes(&[1]);
     world.ok(force_recovery(1, &[1, 2, 3]));
     let state = &world.state;
     assert_eq!(state.absent_bundles().len(), second.len());
-    let newest = state.newest_point(&cluster(1)).unwrap();
+    let newest = state.newest_backup(&cluster(1)).unwrap();
     assert_eq!((newest.sequence, state.absent_of(newest)), (seq(2), second.len() as u64));
-    assert_eq!(state.newest_proved_point(&cluster(1)).unwrap().sequence, seq(1));
+    assert_eq!(state.newest_complete_backup(&cluster(1)).unwrap().sequence, seq(1));
 
     // A new voter must hold every bundle except those that are lost everywhere.
     world.ok(add("next"));

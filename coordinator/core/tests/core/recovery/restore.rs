@@ -83,7 +83,7 @@ fn problem(problem: RestoreProblem) -> Refusal {
 
 #[test]
 fn snapshot_restore_keeps_everything_except_old_coordinators() {
-    let mut old = CoreTestWorld::with_first_point();
+    let mut old = CoreTestWorld::with_first_backup();
     old.commit_delta(1);
     old.commit_unchanged(1);
     old.ok(register(2));
@@ -94,8 +94,8 @@ fn snapshot_restore_keeps_everything_except_old_coordinators() {
     let names: Vec<_> = world.state.clusters().map(|cluster| cluster.name.as_str()).collect();
     let expected: Vec<_> = old.state.clusters().map(|cluster| cluster.name.as_str()).collect();
     assert_eq!(names, expected);
-    let points: Vec<_> = world.state.points(&cluster(1)).map(|point| point.sequence).collect();
-    assert_eq!(points, [seq(1), seq(2), seq(3)]);
+    let backups: Vec<_> = world.state.backups(&cluster(1)).map(|backup| backup.sequence).collect();
+    assert_eq!(backups, [seq(1), seq(2), seq(3)]);
     let (was, is) = (old.head(1).unwrap(), world.head(1).unwrap());
     assert_eq!((was.manifest, &was.needs, was.committed), (is.manifest, &is.needs, is.committed));
     assert_eq!(world.state.log_time(), old.state.log_time().max(world.state.log_time()));
@@ -128,7 +128,7 @@ fn snapshot_restore_keeps_everything_except_old_coordinators() {
 
 #[test]
 fn snapshot_restore_never_reuses_epochs_or_sequences() {
-    let mut old = CoreTestWorld::with_first_point();
+    let mut old = CoreTestWorld::with_first_backup();
     old.commit_delta(1);
     let epoch = old.epoch(1);
     let mut world = restored(&old.state, &[1, 2, 3]);
@@ -196,7 +196,7 @@ fn restored_again(snapshot: &State) -> CoreTestWorld {
 
 #[test]
 fn snapshot_restore_is_atomic() {
-    let bytes = state_bytes(&CoreTestWorld::with_first_point().state);
+    let bytes = state_bytes(&CoreTestWorld::with_first_backup().state);
     let mut world = new_fleet();
     assert_eq!(world.refused(finish()), Refusal::LeaseGone { lease: lease(RESTORE) });
     let begun = world.ok(begin(lease(RESTORE), &bytes, &[1]));
@@ -247,7 +247,7 @@ fn snapshot_restore_is_atomic() {
 
 #[test]
 fn snapshot_restore_requires_same_fleet() {
-    let snapshot = CoreTestWorld::with_first_point().state;
+    let snapshot = CoreTestWorld::with_first_backup().state;
     let bytes = state_bytes(&snapshot);
     let Command::BeginRestore(ours) = begin(lease(RESTORE), &bytes, &[]) else { unreachable!() };
     let mut world = new_fleet();
@@ -275,7 +275,7 @@ fn snapshot_restore_requires_same_fleet() {
             sealed_root_key: b"sealed".to_vec(),
         })
     };
-    let mut old = CoreTestWorld::with_first_point();
+    let mut old = CoreTestWorld::with_first_backup();
     old.ok(root(b"old"));
     let bytes = state_bytes(&old.state);
     for (certificate, fits) in [(b"new", false), (b"old", true)] {
@@ -293,7 +293,7 @@ fn snapshot_restore_requires_same_fleet() {
 
 #[test]
 fn snapshot_restore_resumes_after_raft_snapshot() {
-    let bytes = state_bytes(&CoreTestWorld::with_first_point().state);
+    let bytes = state_bytes(&CoreTestWorld::with_first_backup().state);
     let mut world = new_fleet();
     world.ok(begin(lease(RESTORE), &bytes, &[1]));
     world.ok(piece(0, &bytes[..100]));
@@ -309,9 +309,9 @@ fn snapshot_restore_resumes_after_raft_snapshot() {
 
 #[test]
 fn snapshot_restore_skips_sequences_by_recorded_steps() {
-    let old = CoreTestWorld::with_first_point();
+    let old = CoreTestWorld::with_first_backup();
     let next = [0, 1, 1440].map(|steps| {
-        let world = restored(&old.state.with_later_points(steps), &[1, 2, 3]);
+        let world = restored(&old.state.with_later_backups(steps), &[1, 2, 3]);
         world.state.cluster(&cluster(1)).unwrap().next_sequence()
     });
     assert_eq!(next, [seq(1_000_001), seq(2_000_001), seq(1_441_000_001)]);

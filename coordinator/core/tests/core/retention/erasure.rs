@@ -2,8 +2,8 @@
 
 use coordinator_core::{
     AcknowledgeErasure, Actor, AddNode, AuditSender, BundleLocation, ClockJump, Command,
-    DecideChange, FreezeTime, HoldPoint, KeysCommand, OperatorRole, Outcome, PendingChange,
-    PerformChange, RaiseLevel, Refusal, RemoveNode, Request, RequestChange, State, limits,
+    DecideChange, FreezeTime, HoldBackup, KeysCommand, Outcome, PendingChange, PerformChange,
+    RaiseLevel, Refusal, RemoveNode, Request, RequestChange, State, UserRole, limits,
 };
 use proto_types::{Code, Level, LogIndex, LogTime, NodeId};
 
@@ -12,7 +12,7 @@ use crate::scenario::{CoreTestWorld, HOUR_MS, bundle, cluster, nodes, register, 
 const DAY_MS: u64 = 24 * HOUR_MS;
 
 fn run_as_admin(world: &mut CoreTestWorld, name: &str, command: Command) -> Outcome {
-    let actor = Actor::Operator { name: name.to_owned(), role: OperatorRole::Admin };
+    let actor = Actor::User { name: name.to_owned(), role: UserRole::Admin };
     let sender = Some(AuditSender { actor, certificate: None, via: NodeId::new(1) });
     let request = Request { sender, ..world.request(command) };
     world.apply(&request).outcome
@@ -20,7 +20,7 @@ fn run_as_admin(world: &mut CoreTestWorld, name: &str, command: Command) -> Outc
 
 fn hold(world: &CoreTestWorld, sequence: u64, for_ms: u64) -> Command {
     let until = LogTime::from_millis(world.now_ms + for_ms);
-    Command::HoldPoint(HoldPoint { cluster: cluster(1), sequence: seq(sequence), until })
+    Command::HoldBackup(HoldBackup { cluster: cluster(1), sequence: seq(sequence), until })
 }
 
 fn acknowledge(change_id: LogIndex, node: u64) -> Command {
@@ -36,7 +36,7 @@ fn request_deletion() -> Command {
 
 /// Returns a world at feature level 3 with two clusters. The first has one backup.
 fn world() -> CoreTestWorld {
-    let mut world = CoreTestWorld::with_first_point();
+    let mut world = CoreTestWorld::with_first_backup();
     world.ok(register(2));
     world.ok(Command::RaiseLevel(RaiseLevel { to: Level::new(3) }));
     world
@@ -60,9 +60,9 @@ fn perform(change_id: LogIndex) -> Command {
 /// Returns a sample of every command for the format fixtures.
 pub(crate) fn commands() -> Vec<(&'static str, Command)> {
     let until = LogTime::from_millis(1_800_000_000_000);
-    let held = HoldPoint { cluster: cluster(1), sequence: seq(3), until };
+    let held = HoldBackup { cluster: cluster(1), sequence: seq(3), until };
     vec![
-        ("hold_point", Command::HoldPoint(held)),
+        ("hold_point", Command::HoldBackup(held)),
         ("keys-erased", acknowledge(LogIndex::new(7), 2)),
     ]
 }
@@ -76,8 +76,8 @@ pub(crate) fn state() -> State {
     world.add_cluster(2);
     world.commit_first(2);
     let until = LogTime::from_millis(world.now_ms + DAY_MS);
-    let held = HoldPoint { cluster: cluster(2), sequence: seq(1), until };
-    run_as_admin(&mut world, "ann", Command::HoldPoint(held));
+    let held = HoldBackup { cluster: cluster(2), sequence: seq(1), until };
+    run_as_admin(&mut world, "ann", Command::HoldBackup(held));
     world.state
 }
 
@@ -86,11 +86,11 @@ fn hold_only_extends_and_expires_by_log_time() {
     let mut world = world();
     let day = hold(&world, 1, DAY_MS);
     let until = LogTime::from_millis(world.now_ms + DAY_MS);
-    assert_eq!(run_as_admin(&mut world, "ann", day.clone()), Outcome::PointHeld { until });
+    assert_eq!(run_as_admin(&mut world, "ann", day.clone()), Outcome::BackupHeld { until });
     let shorter = hold(&world, 1, HOUR_MS);
     assert_eq!(
         run_as_admin(&mut world, "bob", shorter),
-        Outcome::PointHeld { until },
+        Outcome::BackupHeld { until },
         "a hold cannot be shortened"
     );
     let (_, held) = world.state.holds_of(&cluster(1)).next().unwrap();
@@ -217,7 +217,7 @@ fn erasure_tracks_bucket_keys_until_deleted() {
 /// Below the required feature level, a deletion creates no erasure record.
 #[test]
 fn erasure_is_not_recorded_below_required_level() {
-    let mut world = CoreTestWorld::with_first_point();
+    let mut world = CoreTestWorld::with_first_backup();
     world.ok(Command::RaiseLevel(RaiseLevel { to: Level::new(2) }));
     let change_id = make_deletion_due(&mut world);
     world.ok(perform(change_id));

@@ -3,8 +3,8 @@
 
 use coordinator_core::{
     Actor, ApplyResult, AuditSender, BundleLocation, ClockJump, Command, DecideChange,
-    EndReadLease, Event, FreezeTime, OperatorRole, Outcome, PendingChange, PerformChange,
-    RaiseLevel, Refusal, Request, RequestChange, SetChangeDelay, State, limits,
+    EndReadLease, Event, FreezeTime, Outcome, PendingChange, PerformChange, RaiseLevel, Refusal,
+    Request, RequestChange, SetChangeDelay, State, UserRole, limits,
 };
 use proto_types::{Code, Level, LogIndex, LogTime, NodeId, Severity};
 
@@ -12,20 +12,15 @@ use crate::scenario::{CoreTestWorld, HOUR_MS, bundle, cluster, lease, nodes, reg
 
 const DAY_MS: u64 = 24 * HOUR_MS;
 
-fn run_as(
-    world: &mut CoreTestWorld,
-    name: &str,
-    role: OperatorRole,
-    command: Command,
-) -> ApplyResult {
-    let actor = Actor::Operator { name: name.to_owned(), role };
+fn run_as(world: &mut CoreTestWorld, name: &str, role: UserRole, command: Command) -> ApplyResult {
+    let actor = Actor::User { name: name.to_owned(), role };
     let sender = Some(AuditSender { actor, certificate: None, via: NodeId::new(1) });
     let request = Request { sender, ..world.request(command) };
     world.apply(&request)
 }
 
 fn admin(world: &mut CoreTestWorld, name: &str, command: Command) -> Outcome {
-    run_as(world, name, OperatorRole::Admin, command).outcome
+    run_as(world, name, UserRole::Admin, command).outcome
 }
 
 fn delete(n: u8) -> Command {
@@ -59,7 +54,7 @@ fn requested_id(outcome: &Outcome) -> LogIndex {
 
 /// Returns a world at feature level 2 with a second cluster.
 fn world() -> CoreTestWorld {
-    let mut world = CoreTestWorld::with_first_point();
+    let mut world = CoreTestWorld::with_first_backup();
     world.ok(register(2));
     world.ok(set_delay(3 * DAY_MS, false));
     world
@@ -99,7 +94,7 @@ pub(crate) fn state() -> State {
 fn sabotage_needs_second_admin_and_three_day_delay() {
     let mut world = world();
     assert_eq!(limits::CHANGE_DELAY_MS, 3 * DAY_MS);
-    for role in [OperatorRole::Viewer, OperatorRole::Operator] {
+    for role in [UserRole::Viewer, UserRole::Operator] {
         let refused = run_as(&mut world, "ann", role, delete(1)).outcome;
         assert_eq!(refused, Outcome::Refused(Refusal::SecondAdminNeeded));
     }
@@ -175,22 +170,22 @@ fn sabotage_is_blocked_by_read_lease() {
 
 #[test]
 fn deletion_of_cluster_removes_only_its_data() {
-    let mut world = CoreTestWorld::with_first_point();
+    let mut world = CoreTestWorld::with_first_backup();
     world.add_cluster(2);
     world.ok(set_delay(3 * DAY_MS, false));
     world.commit_first(2);
     world.open(1);
-    let other = world.state.points(&cluster(2)).cloned().collect::<Vec<_>>();
+    let other = world.state.backups(&cluster(2)).cloned().collect::<Vec<_>>();
     let change_id = approve_deletion(&mut world);
     world.now_ms += 3 * DAY_MS;
     let applied = world.run(perform(change_id));
     assert_eq!(applied.outcome, Outcome::ChangePerformed);
     assert!(applied.events.iter().any(|event| matches!(event, Event::LeaseEnded { .. })));
     assert!(world.state.cluster(&cluster(1)).is_none());
-    assert_eq!(world.state.points(&cluster(1)).count(), 0);
+    assert_eq!(world.state.backups(&cluster(1)).count(), 0);
     assert!(world.state.bundles().all(|(_, row)| row.facts.cluster == cluster(2)));
     assert!(!world.state.is_needed(&bundle("c1")));
-    assert_eq!(world.state.points(&cluster(2)).cloned().collect::<Vec<_>>(), other);
+    assert_eq!(world.state.backups(&cluster(2)).cloned().collect::<Vec<_>>(), other);
     assert_eq!(world.state.uploads().count(), 0);
     // The agent's certificate is revoked, and the cluster name can be reused.
     assert!(
@@ -204,7 +199,7 @@ fn deletion_of_cluster_removes_only_its_data() {
 
 #[test]
 fn deletion_of_cluster_releases_bucket_objects() {
-    let mut world = CoreTestWorld::with_first_point();
+    let mut world = CoreTestWorld::with_first_backup();
     world.ok(crate::backups::bucket::begin(BundleLocation::Bucket));
     world.ok(Command::RecordObjects(coordinator_core::RecordObjects {
         began: world.state.location().began,

@@ -2,11 +2,11 @@
 //! takes effect immediately; one that keeps fewer becomes a pending change.
 
 use coordinator_core::{
-    Actor, ClockJump, Command, ConfirmTime, CreateEnrolToken, DecideChange, EnrollGrant,
-    FreezeTime, OperatorRole, Outcome, PendingChange, PerformChange, PolicySelector,
-    PolicySelectorTerm, PolicyTimeZone, PrincipalId, RedeemEnrolToken, Refusal, RemovePoints,
-    RequestChange, RetentionPolicies, RetentionPolicyDefinition, RetentionRule, RevokeParty,
-    SequenceRange, SetAuthority, SetLabels, State, codec, limits,
+    Actor, ClockJump, Command, ConfirmTime, CreateEnrollToken, DecideChange, EnrollGrant,
+    FreezeTime, Outcome, PendingChange, PerformChange, PolicySelector, PolicySelectorTerm,
+    PolicyTimeZone, PrincipalId, RedeemEnrollToken, Refusal, RemoveBackups, RequestChange,
+    RetentionPolicies, RetentionPolicyDefinition, RetentionRule, RevokeParty, SequenceRange,
+    SetAuthority, SetLabels, State, UserRole, codec, limits,
 };
 use proto_types::{ClusterId, LogIndex, LogTime, NodeId, SigningPublicKey};
 
@@ -16,8 +16,8 @@ use crate::retention::pruning::{
     zone,
 };
 use crate::scenario::{CoreTestWorld, HOUR_MS, cluster, nodes, seq};
-use OperatorRole::{Admin, Viewer};
 use RetentionRule::{Daily, Hourly, Last};
+use UserRole::{Admin, Viewer};
 
 const WAIT_MS: u64 = limits::CHANGE_DELAY_MS;
 const APPLIED_IMMEDIATELY: Outcome = Outcome::RetentionSet { change_id: None, withdrawn: None };
@@ -59,7 +59,7 @@ fn label(text: &str) -> Command {
 
 /// Returns a world with three backups, one hour apart.
 fn world() -> CoreTestWorld {
-    let mut world = CoreTestWorld::with_first_point();
+    let mut world = CoreTestWorld::with_first_backup();
     for _ in 0..2 {
         world.now_ms += HOUR_MS;
         world.commit_delta(1);
@@ -71,7 +71,7 @@ fn world() -> CoreTestWorld {
 fn retention_reduction_needs_two_admins_and_delay() {
     let mut world = world();
     let daily = || set(everywhere(&[(Daily, 1)]));
-    let viewer = Actor::Operator { name: "vi".to_owned(), role: OperatorRole::Operator };
+    let viewer = Actor::User { name: "vi".to_owned(), role: UserRole::Operator };
     for actor in [viewer, Actor::Agent(cluster(1)), Actor::Coordinator(NodeId::new(1))] {
         for command in [daily(), label("a=b")] {
             let outcome = run_as(&mut world, actor.clone(), command);
@@ -215,12 +215,12 @@ fn retention_coordinator_sets_initial_policies_only_once() {
 }
 
 /// Enrolls a user with the given token and key, as the leader enrolls the first admin.
-fn enroll(world: &mut CoreTestWorld, name: &str, role: OperatorRole, token: u8, key: u8) {
-    let again = world.state.principal(&PrincipalId::Operator(name.to_owned())).is_some();
-    let grant = EnrollGrant::Operator { name: name.to_owned(), role, again };
-    let create = CreateEnrolToken { token: [token; 32], grant, count: 1, ttl_ms: 1000 };
-    admin(world, "ann", Command::CreateEnrolToken(Box::new(create)));
-    world.ok(Command::RedeemEnrolToken(Box::new(RedeemEnrolToken {
+fn enroll(world: &mut CoreTestWorld, name: &str, role: UserRole, token: u8, key: u8) {
+    let again = world.state.principal(&PrincipalId::User(name.to_owned())).is_some();
+    let grant = EnrollGrant::User { name: name.to_owned(), role, again };
+    let create = CreateEnrollToken { token: [token; 32], grant, count: 1, ttl_ms: 1000 };
+    admin(world, "ann", Command::CreateEnrollToken(Box::new(create)));
+    world.ok(Command::RedeemEnrollToken(Box::new(RedeemEnrollToken {
         token: [token; 32],
         key: [key; 32],
         name: String::new(),
@@ -300,9 +300,8 @@ fn retention_removing_other_admin_doubles_delay() {
     enroll(&mut two, "ann", Admin, 1, 1);
     enroll(&mut two, "bo", Admin, 2, 12);
     assert_eq!(delays_until_performed(&two, "ann"), None);
-    let revoke = |name: &str| {
-        Command::RevokeParty(RevokeParty { party: PrincipalId::Operator(name.into()) })
-    };
+    let revoke =
+        |name: &str| Command::RevokeParty(RevokeParty { party: PrincipalId::User(name.into()) });
     let mut world = two.clone();
     admin(&mut world, "ann", revoke("bo"));
     assert_eq!(delays_until_performed(&world, "ann"), Some(2));
@@ -385,12 +384,12 @@ fn sample() -> RetentionPolicies {
 pub(crate) fn commands() -> Vec<(&'static str, Command)> {
     let runs =
         [(1, 5), (9, 9)].map(|(first, last)| SequenceRange { first: seq(first), last: seq(last) });
-    let removal = RemovePoints { cluster: cluster(1), runs: runs.to_vec(), verified: Vec::new() };
+    let removal = RemoveBackups { cluster: cluster(1), runs: runs.to_vec(), verified: Vec::new() };
     vec![
         ("set_policies", set(sample())),
         ("set_labels", label("env=dev")),
         ("set_labels-remove", label("env")),
-        ("remove_points", Command::RemovePoints(removal)),
+        ("remove_points", Command::RemoveBackups(removal)),
     ]
 }
 

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use coordinator_core::{
-    Actor, AuditSender, BundleLocation, Command, DecideChange, EndReadLease, HoldPoint,
-    OperatorRole, Outcome, PerformChange, PolicySelector, PolicyTimeZone, RETENTION_LEVEL,
-    RaiseLevel, RecordHolders, Refusal, RemovePoints, Request, RetentionPolicies,
-    RetentionPolicyDefinition, RetentionRule, RetentionRuleSet, SequenceRange, SetBundleLocation,
-    SetPolicies, State, codec, limits,
+    Actor, AuditSender, BundleLocation, Command, DecideChange, EndReadLease, HoldBackup, Outcome,
+    PerformChange, PolicySelector, PolicyTimeZone, RETENTION_LEVEL, RaiseLevel, RecordHolders,
+    Refusal, RemoveBackups, Request, RetentionPolicies, RetentionPolicyDefinition, RetentionRule,
+    RetentionRuleSet, SequenceRange, SetBundleLocation, SetPolicies, State, UserRole, codec,
+    limits,
 };
 use jiff::tz::TimeZoneDatabase;
 use proto_types::{BundleId, Level, LogIndex, LogTime, NodeId};
@@ -47,7 +47,7 @@ pub(crate) fn run_as(world: &mut CoreTestWorld, actor: Actor, command: Command) 
 }
 
 pub(crate) fn admin(world: &mut CoreTestWorld, name: &str, command: Command) -> Outcome {
-    run_as(world, Actor::Operator { name: name.to_owned(), role: OperatorRole::Admin }, command)
+    run_as(world, Actor::User { name: name.to_owned(), role: UserRole::Admin }, command)
 }
 
 /// Approves a pending change as a second admin, waits out the delay and performs it.
@@ -73,8 +73,8 @@ pub(crate) fn prune(world: &mut CoreTestWorld) -> u64 {
     let due = |state: &State| state.clusters().find_map(|c| state.removal_due(c, now, 0));
     let mut all = 0;
     while let Some(removal) = due(&world.state) {
-        let outcome = world.ok(Command::RemovePoints(removal));
-        let Outcome::PointsRemoved { removed: removed @ 1.. } = outcome else {
+        let outcome = world.ok(Command::RemoveBackups(removal));
+        let Outcome::BackupsRemoved { removed: removed @ 1.. } = outcome else {
             panic!("{outcome:?}")
         };
         all += removed;
@@ -84,13 +84,13 @@ pub(crate) fn prune(world: &mut CoreTestWorld) -> u64 {
 }
 
 pub(crate) fn numbers(world: &CoreTestWorld) -> Vec<u64> {
-    world.state.points(&cluster(1)).map(|point| point.sequence.get()).collect()
+    world.state.backups(&cluster(1)).map(|backup| backup.sequence.get()).collect()
 }
 
 /// Requests the removal of every sequence number, the widest range that a leader could propose.
 fn remove_all(world: &mut CoreTestWorld) -> Outcome {
     let runs = vec![SequenceRange { first: seq(0), last: seq(u64::MAX) }];
-    world.ok(Command::RemovePoints(RemovePoints {
+    world.ok(Command::RemoveBackups(RemoveBackups {
         cluster: cluster(1),
         runs,
         verified: Vec::new(),
@@ -99,8 +99,8 @@ fn remove_all(world: &mut CoreTestWorld) -> Outcome {
 
 /// Returns a world with six backups in one hour (full, delta, unchanged, repack, delta, delta) and
 /// a policy that keeps one per day.
-fn world_with_six_points() -> CoreTestWorld {
-    let mut world = CoreTestWorld::with_first_point();
+fn world_with_six_backups() -> CoreTestWorld {
+    let mut world = CoreTestWorld::with_first_backup();
     world.commit_delta(1);
     world.commit_unchanged(1);
     let lease = world.open(1);
@@ -118,7 +118,7 @@ fn needed_bundles(world: &CoreTestWorld) -> Vec<&'static str> {
 
 #[test]
 fn invariant_b2_prune_frees_only_unshared_bundles() {
-    let mut world = world_with_six_points();
+    let mut world = world_with_six_backups();
     let state = world.state.clone();
     let verdicts = state.verdicts(state.cluster(&cluster(1)).unwrap(), state.log_time());
     let before: u64 = state.bundles().map(|(_, row)| row.facts.bytes).sum();
@@ -126,24 +126,24 @@ fn invariant_b2_prune_frees_only_unshared_bundles() {
     assert_eq!(needed_bundles(&world), ["c4", "m4", "k4", "w4", "c5", "c6", "m6"]);
     let after: u64 = world.state.bundles().map(|(_, row)| row.facts.bytes).sum();
     assert_eq!(verdicts.freed(), (7, before - after), "as it was foretold");
-    assert_eq!(world.head(1), state.newest_point(&cluster(1)));
-    assert_eq!(remove_all(&mut world), Outcome::PointsRemoved { removed: 0 });
+    assert_eq!(world.head(1), state.newest_backup(&cluster(1)));
+    assert_eq!(remove_all(&mut world), Outcome::BackupsRemoved { removed: 0 });
     world.commit_delta(1);
     assert_eq!(numbers(&world), [6, 7]);
 }
 
 #[test]
 fn invariant_b2_prune_rechecks_holds_and_read_leases() {
-    let mut world = world_with_six_points();
+    let mut world = world_with_six_backups();
     let now = LogTime::from_millis(world.now_ms);
     let due = world.state.removal_due(world.state.cluster(&cluster(1)).unwrap(), now, 0).unwrap();
     assert_eq!(due.runs, [SequenceRange { first: seq(1), last: seq(5) }]);
     // A read lease and a hold arrive between the leader's decision and its log entry.
     world.open_read(1, lease(1), 3);
     let until = now.plus_millis(HOUR_MS);
-    let hold = HoldPoint { cluster: cluster(1), sequence: seq(5), until };
-    admin(&mut world, "ann", Command::HoldPoint(hold));
-    assert_eq!(world.ok(Command::RemovePoints(due)), Outcome::PointsRemoved { removed: 3 });
+    let hold = HoldBackup { cluster: cluster(1), sequence: seq(5), until };
+    admin(&mut world, "ann", Command::HoldBackup(hold));
+    assert_eq!(world.ok(Command::RemoveBackups(due)), Outcome::BackupsRemoved { removed: 3 });
     assert_eq!(numbers(&world), [3, 5, 6]);
     // Backup 3 is an unchanged statement, so all its bundles came from pruned backups.
     assert_eq!(needed_bundles(&world).len(), 14);
@@ -156,12 +156,12 @@ fn invariant_b2_prune_rechecks_holds_and_read_leases() {
 
 #[test]
 fn invariant_b2_prune_requires_policy_and_listed_sequence() {
-    let mut world = CoreTestWorld::with_first_point();
+    let mut world = CoreTestWorld::with_first_backup();
     world.commit_delta(1);
-    assert_eq!(remove_all(&mut world), Outcome::PointsRemoved { removed: 0 });
-    let mut world = world_with_six_points();
+    assert_eq!(remove_all(&mut world), Outcome::BackupsRemoved { removed: 0 });
+    let mut world = world_with_six_backups();
     let runs = vec![SequenceRange { first: seq(2), last: seq(3) }];
-    world.ok(Command::RemovePoints(RemovePoints {
+    world.ok(Command::RemoveBackups(RemoveBackups {
         cluster: cluster(1),
         runs,
         verified: Vec::new(),
@@ -171,7 +171,7 @@ fn invariant_b2_prune_requires_policy_and_listed_sequence() {
 
 #[test]
 fn retention_waits_until_next_backup_is_old_enough() {
-    let mut world = world_with_six_points();
+    let mut world = world_with_six_backups();
     prune(&mut world);
     world.commit_delta(1);
     let due = |after_ms| {
@@ -183,7 +183,7 @@ fn retention_waits_until_next_backup_is_old_enough() {
 
 #[test]
 fn retention_damaged_backup_does_not_displace_intact_one() {
-    let mut world = world_with_six_points();
+    let mut world = world_with_six_backups();
     let location = world.state.location().changed;
     let lose = |world: &mut CoreTestWorld, label: &str| {
         for node in [1, 2, 3].map(NodeId::new) {
@@ -201,10 +201,10 @@ fn retention_damaged_backup_does_not_displace_intact_one() {
 
 #[test]
 fn retention_keeps_hold_of_silent_agent() {
-    let mut world = world_with_six_points();
+    let mut world = world_with_six_backups();
     let hold = |world: &CoreTestWorld, number| {
         let until = LogTime::from_millis(world.now_ms + HOUR_MS);
-        Command::HoldPoint(HoldPoint { cluster: cluster(1), sequence: seq(number), until })
+        Command::HoldBackup(HoldBackup { cluster: cluster(1), sequence: seq(number), until })
     };
     let command = hold(&world, 2);
     run_as(&mut world, Actor::Agent(cluster(1)), command);
@@ -225,7 +225,7 @@ fn retention_keeps_hold_of_silent_agent() {
 #[test]
 fn retention_commit_retry_succeeds_after_parent_is_pruned() {
     for is_changed in [true, false] {
-        let mut world = world_with_six_points();
+        let mut world = world_with_six_backups();
         let lease = world.open(1);
         let draft = match is_changed {
             true => CommitDraft::delta(&world, 1, lease),
@@ -239,7 +239,7 @@ fn retention_commit_retry_succeeds_after_parent_is_pruned() {
 
 #[test]
 fn invariant_b2_prune_during_migration_deletes_bucket_objects() {
-    let mut world = world_with_six_points();
+    let mut world = world_with_six_backups();
     world.ok(Command::SetBundleLocation(SetBundleLocation::Begin { to: BundleLocation::Bucket }));
     prune(&mut world);
     let objects: Vec<(LogIndex, BundleId)> = world.state.objects_to_delete().collect();
@@ -249,19 +249,19 @@ fn invariant_b2_prune_during_migration_deletes_bucket_objects() {
 
 #[test]
 fn retention_prunes_long_history_in_bounded_batches() {
-    let mut world = CoreTestWorld::with_first_point();
-    for _ in 0..limits::REMOVED_POINTS_MAX + 10 {
+    let mut world = CoreTestWorld::with_first_backup();
+    for _ in 0..limits::REMOVED_BACKUPS_MAX + 10 {
         world.commit_unchanged(1);
     }
     activate_policies(&mut world, everywhere(&[(RetentionRule::Daily, 1)]));
-    let removed = limits::REMOVED_POINTS_MAX as u64;
-    assert_eq!(remove_all(&mut world), Outcome::PointsRemoved { removed });
+    let removed = limits::REMOVED_BACKUPS_MAX as u64;
+    assert_eq!(remove_all(&mut world), Outcome::BackupsRemoved { removed });
     assert_eq!(prune(&mut world), 10);
 }
 
 #[test]
 fn retention_of_busy_cluster_uses_few_log_entries() {
-    let mut world = CoreTestWorld::with_first_point();
+    let mut world = CoreTestWorld::with_first_backup();
     activate_policies(&mut world, everywhere(&[(RetentionRule::Within, 1024 * 4)]));
     let (mut entries, mut removed) = (0, 0);
     for _ in 0..1124 {
@@ -269,7 +269,7 @@ fn retention_of_busy_cluster_uses_few_log_entries() {
         world.commit_unchanged(1);
         let (state, now) = (&world.state, LogTime::from_millis(world.now_ms));
         if let Some(due) = state.removal_due(state.cluster(&cluster(1)).unwrap(), now, 60_000) {
-            let Outcome::PointsRemoved { removed: some } = world.ok(Command::RemovePoints(due))
+            let Outcome::BackupsRemoved { removed: some } = world.ok(Command::RemoveBackups(due))
             else {
                 panic!("another outcome")
             };
@@ -284,12 +284,12 @@ fn retention_of_busy_cluster_uses_few_log_entries() {
 
 #[test]
 fn retention_level_enables_self_contained_backup_rows() {
-    let mut world = CoreTestWorld::with_first_point();
+    let mut world = CoreTestWorld::with_first_backup();
     world.commit_delta(1);
     world.commit_unchanged(1);
     let before = Level::new(RETENTION_LEVEL.get() - 1);
     world.ok(Command::RaiseLevel(RaiseLevel { to: before }));
-    let removal = Command::RemovePoints(RemovePoints {
+    let removal = Command::RemoveBackups(RemoveBackups {
         cluster: cluster(1),
         runs: vec![],
         verified: Vec::new(),
@@ -308,7 +308,7 @@ fn retention_level_enables_self_contained_backup_rows() {
 
 #[test]
 fn retention_rejects_state_with_wrong_reference_counts() {
-    let mut world = world_with_six_points();
+    let mut world = world_with_six_backups();
     prune(&mut world);
     let bytes = state_bytes(&world.state);
     // The remaining backup lists seven consecutive entries of the bundle table. Corrupt the list to

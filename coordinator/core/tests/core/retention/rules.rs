@@ -3,19 +3,24 @@
 use std::collections::BTreeSet;
 
 use coordinator_core::{
-    ClockJump, Command, FreezeTime, HoldPoint, PolicyTimeZone, Proof, ProofState,
-    RetentionCandidate, RetentionRule, RetentionRuleSet, evaluate_rules,
+    ClockJump, Command, Completeness, FreezeTime, HoldBackup, PolicyTimeZone, RetentionCandidate,
+    RetentionRule, RetentionRuleSet, SourceStatus, evaluate_rules,
 };
 use jiff::Timestamp;
 use proptest::prelude::*;
 use proto_types::LogTime;
 
 use crate::retention::pruning::{activate_policies, everywhere, keep, numbers, prune, zone};
-use crate::scenario::{CommitDraft, CoreTestWorld, HOUR_MS, cluster, nodes, proved, seq, unproved};
+use crate::scenario::{
+    CommitDraft, CoreTestWorld, HOUR_MS, cluster, complete, incomplete, nodes, seq,
+};
 use RetentionRule::{Daily, Hourly, Last, Monthly, Weekly, Within};
 
-fn failed(source: &str) -> Proof {
-    Proof { source: source.to_owned(), state: ProofState::Failed { reason: "no".to_owned() } }
+fn failed(source: &str) -> SourceStatus {
+    SourceStatus {
+        source: source.to_owned(),
+        state: Completeness::Failed { reason: "no".to_owned() },
+    }
 }
 
 fn millis(time: &str) -> u64 {
@@ -34,10 +39,10 @@ fn history(times: &[&str]) -> CoreTestWorld {
             None => CommitDraft::first(&world, 1, lease),
             Some(_) => CommitDraft::delta(&world, 1, lease),
         };
-        draft.commit.proofs = match time.chars().last() {
-            Some('?') => vec![unproved("kubernetes"), unproved("neuvector")],
-            Some('!') => vec![proved("kubernetes"), failed("neuvector")],
-            _ => vec![proved("kubernetes"), proved("neuvector")],
+        draft.commit.source_statuses = match time.chars().last() {
+            Some('?') => vec![incomplete("kubernetes"), incomplete("neuvector")],
+            Some('!') => vec![complete("kubernetes"), failed("neuvector")],
+            _ => vec![complete("kubernetes"), complete("neuvector")],
         };
         world.ok(draft.command());
     }
@@ -57,7 +62,7 @@ fn kept_by_rules(
     let verdicts = world.state.verdicts_by(cluster, plan, LogTime::from_millis(world.now_ms));
     [true, false].map(|stays| {
         let all = verdicts.explanations().into_iter().rev().filter(|(_, is, _)| *is == stays);
-        all.map(|(point, _, reason)| (point.sequence.get(), reason.join("; "))).collect()
+        all.map(|(backup, _, reason)| (backup.sequence.get(), reason.join("; "))).collect()
     })
 }
 
@@ -180,7 +185,7 @@ fn retention_case_10_unused_slots_keep_oldest() {
 
 fn hold(world: &mut CoreTestWorld, number: u64) {
     let until = LogTime::from_millis(world.now_ms + HOUR_MS);
-    world.ok(Command::HoldPoint(HoldPoint { cluster: cluster(1), sequence: seq(number), until }));
+    world.ok(Command::HoldBackup(HoldBackup { cluster: cluster(1), sequence: seq(number), until }));
 }
 
 #[test]
@@ -200,14 +205,14 @@ fn invariant_t1_retention_case_12_frozen_time_blocks_pruning() {
     let due = world.state.removal_due(world.state.cluster(&cluster(1)).unwrap(), now, 0).unwrap();
     let jump = ClockJump { by_ms: 1 << 40, elapsed_known: true, nodes: nodes(&[1, 2]) };
     world.ok(Command::FreezeTime(FreezeTime { jump }));
-    assert_eq!(world.refused(Command::RemovePoints(due)), coordinator_core::Refusal::TimeFrozen);
+    assert_eq!(world.refused(Command::RemoveBackups(due)), coordinator_core::Refusal::TimeFrozen);
     assert_eq!(prune(&mut world), 0);
     world.ok(Command::ConfirmTime(coordinator_core::ConfirmTime));
     assert_eq!((prune(&mut world), numbers(&world)), (2, vec![3]));
 }
 
 #[test]
-fn retention_case_13_within_counts_from_the_newest_point() {
+fn retention_case_13_within_counts_from_the_newest_backup() {
     let mut world = history(&["2025-03-01T09:00", "2025-03-08T08:59", "2025-03-08T09:01"]);
     world.now_ms = millis("2026-03-15T00:00");
     assert_eq!(kept_sequences(&world, &[(Within, 7 * 86_400)], "UTC"), [3, 2]);
@@ -229,36 +234,36 @@ fn retention_case_15_flood_displaces_only_todays_backups() {
 }
 
 /// A backup's number, time and source statuses.
-type SimulatedPoint = (usize, LogTime, Vec<Proof>);
+type SimulatedBackup = (usize, LogTime, Vec<SourceStatus>);
 
-fn retained_points(
-    points: &[SimulatedPoint],
+fn retained_backups(
+    backups: &[SimulatedBackup],
     keep: RetentionRuleSet,
     zone: &PolicyTimeZone,
-) -> Vec<SimulatedPoint> {
-    let all: Vec<_> = points
+) -> Vec<SimulatedBackup> {
+    let all: Vec<_> = backups
         .iter()
-        .map(|p| RetentionCandidate { committed: p.1, proofs: &p.2, is_requested: false })
+        .map(|p| RetentionCandidate { committed: p.1, source_statuses: &p.2, is_requested: false })
         .collect();
     let mut places = BTreeSet::new();
     evaluate_rules(&all, keep, zone, &mut |at, _| _ = places.insert(at));
-    places.into_iter().map(|at| points[at].clone()).collect()
+    places.into_iter().map(|at| backups[at].clone()).collect()
 }
 
-fn histories() -> impl Strategy<Value = Vec<SimulatedPoint>> {
+fn histories() -> impl Strategy<Value = Vec<SimulatedBackup>> {
     let gap = prop_oneof![0..HOUR_MS, 0..30 * HOUR_MS, 0..400 * HOUR_MS, 0..5000 * HOUR_MS];
     prop::collection::vec((gap, 0..6_u8, 0..6_u8), 1..60).prop_map(|steps| {
         let mut now = millis("2026-10-20T00:00");
-        let proof = |source, luck| match luck {
+        let status = |source, luck| match luck {
             0 => failed(source),
-            1 => unproved(source),
-            _ => proved(source),
+            1 => incomplete(source),
+            _ => complete(source),
         };
-        let point = |(number, (gap, a, b)): (usize, (u64, u8, u8))| {
+        let backup = |(number, (gap, a, b)): (usize, (u64, u8, u8))| {
             now += gap;
-            (number, LogTime::from_millis(now), vec![proof("a", a), proof("b", b)])
+            (number, LogTime::from_millis(now), vec![status("a", a), status("b", b)])
         };
-        steps.into_iter().enumerate().map(point).collect()
+        steps.into_iter().enumerate().map(backup).collect()
     })
 }
 
@@ -278,20 +283,20 @@ proptest! {
     #![proptest_config(seeded(1000))]
 
     #[test]
-    fn retention_laws_hold(points in histories(), keep in keeps(), more in keeps(), place in 0..3_usize) {
+    fn retention_laws_hold(backups in histories(), keep in keeps(), more in keeps(), place in 0..3_usize) {
         let zone = zone(["UTC", "Europe/Berlin", "Australia/Lord_Howe"][place]);
-        let once = retained_points(&points, keep, &zone);
-        prop_assert_eq!(&retained_points(&once, keep, &zone), &once, "pruning twice changes nothing");
-        let each_time = points.iter().fold(Vec::new(), |mut kept, point| {
-            kept.push(point.clone());
-            retained_points(&kept, keep, &zone)
+        let once = retained_backups(&backups, keep, &zone);
+        prop_assert_eq!(&retained_backups(&once, keep, &zone), &once, "pruning twice changes nothing");
+        let each_time = backups.iter().fold(Vec::new(), |mut kept, backup| {
+            kept.push(backup.clone());
+            retained_backups(&kept, keep, &zone)
         });
         prop_assert_eq!(&each_time, &once, "after every point, or once at the end");
-        let by_more = retained_points(&points, keep.merged_with(more), &zone);
-        prop_assert!(once.iter().all(|point| by_more.contains(point)), "more never loses a point");
-        let is_proved = |point: &&SimulatedPoint| point.2.iter().all(|p| p.state == ProofState::Proved);
-        prop_assert_eq!(once.iter().rfind(is_proved), points.iter().rfind(is_proved));
-        prop_assert!(once.len() as u64 <= keep.max_points() + 5);
+        let by_more = retained_backups(&backups, keep.merged_with(more), &zone);
+        prop_assert!(once.iter().all(|backup| by_more.contains(backup)), "more never loses a point");
+        let is_complete = |backup: &&SimulatedBackup| backup.2.iter().all(|p| p.state == Completeness::Complete);
+        prop_assert_eq!(once.iter().rfind(is_complete), backups.iter().rfind(is_complete));
+        prop_assert!(once.len() as u64 <= keep.max_backups() + 5);
     }
 }
 
@@ -299,12 +304,12 @@ proptest! {
     #![proptest_config(seeded(24))]
 
     #[test]
-    fn retention_law_a_hold_changes_only_its_point(points in histories(), keep in keeps(), at in 0..60_usize) {
-        let time = |point: &SimulatedPoint| Timestamp::from_millisecond(point.1.as_millis().cast_signed());
-        let times = points.iter().map(|point| time(point).unwrap().strftime("%FT%T").to_string());
+    fn retention_law_a_hold_changes_only_its_backup(backups in histories(), keep in keeps(), at in 0..60_usize) {
+        let time = |backup: &SimulatedBackup| Timestamp::from_millisecond(backup.1.as_millis().cast_signed());
+        let times = backups.iter().map(|backup| time(backup).unwrap().strftime("%FT%T").to_string());
         let times: Vec<String> = times.collect();
         let mut world = history(&times.iter().map(String::as_str).collect::<Vec<_>>());
-        let (rules, held) = (keep.rules().collect::<Vec<_>>(), (at % points.len() + 1) as u64);
+        let (rules, held) = (keep.rules().collect::<Vec<_>>(), (at % backups.len() + 1) as u64);
         let mut expected: BTreeSet<u64> = kept_sequences(&world, &rules, "UTC").into_iter().collect();
         expected.insert(held);
         hold(&mut world, held);

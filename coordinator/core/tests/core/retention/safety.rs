@@ -4,7 +4,7 @@
 use coordinator_core::{
     Actor, AgentVersion, ClearFinding, Command, FindingKey, FindingScope, Outcome,
     PROTECTION_LEVEL, PendingChange, RaiseFinding, RaiseLevel, RecordAgent, RecordHolders, Refusal,
-    RemovePoints, RequestChange, RetentionRule, SequenceRange, State,
+    RemoveBackups, RequestChange, RetentionRule, SequenceRange, State,
 };
 use proptest::prelude::*;
 use proto_types::{LogTime, NodeId, Severity};
@@ -18,7 +18,7 @@ fn upgrade(world: &mut CoreTestWorld) {
 
 /// Returns a world with one backup of 7 items and a policy that keeps `days` daily backups.
 pub(super) fn keeping_days(days: u64) -> CoreTestWorld {
-    let mut world = CoreTestWorld::with_first_point();
+    let mut world = CoreTestWorld::with_first_backup();
     activate_policies(&mut world, everywhere(&[(RetentionRule::Daily, days)]));
     upgrade(&mut world);
     world
@@ -30,7 +30,7 @@ pub(super) fn back_up(world: &mut CoreTestWorld, hours: u64, items: u64) {
     let lease = world.open(1);
     let mut commit = CommitDraft::repack(world, 1, lease).build();
     (commit.items, commit.logical_bytes) = (items, items * 100);
-    world.ok(Command::CommitPoint(commit.into()));
+    world.ok(Command::CommitBackup(commit.into()));
 }
 
 /// Makes every coordinator report that its copy of a backup's content is damaged.
@@ -72,7 +72,7 @@ fn removal(runs: &[(u64, u64)], verified: &[(u64, u64)]) -> Command {
             .map(|(first, last)| SequenceRange { first: seq(*first), last: seq(*last) })
             .collect()
     };
-    Command::RemovePoints(RemovePoints {
+    Command::RemoveBackups(RemoveBackups {
         cluster: cluster(1),
         runs: of(runs),
         verified: of(verified),
@@ -90,7 +90,7 @@ fn mass_deletion(world: &CoreTestWorld) -> Option<RaiseFinding> {
 }
 
 fn last_good(world: &CoreTestWorld) -> Option<u64> {
-    world.state.newest_proved_point(&cluster(1)).map(|point| point.sequence.get())
+    world.state.newest_complete_backup(&cluster(1)).map(|backup| backup.sequence.get())
 }
 
 /// Returns sample commands for the format fixtures.
@@ -104,7 +104,7 @@ pub(crate) fn commands() -> Vec<(&'static str, Command)> {
 
 /// Returns a state with every field that level 8 adds.
 pub(crate) fn state() -> State {
-    let mut world = CoreTestWorld::with_first_point();
+    let mut world = CoreTestWorld::with_first_backup();
     upgrade(&mut world);
     world.ok(current_agent());
     world.ok(raise("source-emptied", "it is empty", &[1]));
@@ -122,11 +122,11 @@ fn invariant_b5_pruning_requires_verified_replacements() {
     // Backups 3 and 4 are kept, so both must have been read back.
     for verified in [&[][..], &[(4, 4)], &[(3, 3)], &[(1, 2)], &[(9, 9)]] {
         let outcome = world.ok(removal(&[(1, 2)], verified));
-        assert_eq!(outcome, Outcome::PointsRemoved { removed: 0 }, "{verified:?}");
+        assert_eq!(outcome, Outcome::BackupsRemoved { removed: 0 }, "{verified:?}");
     }
     // A backup that arrives during the read-back does not invalidate it.
     back_up(&mut world, 24, 7);
-    assert_eq!(world.ok(removal(&[(1, 2)], &[(3, 4)])), Outcome::PointsRemoved { removed: 2 });
+    assert_eq!(world.ok(removal(&[(1, 2)], &[(3, 4)])), Outcome::BackupsRemoved { removed: 2 });
 }
 
 #[test]
@@ -136,7 +136,7 @@ fn invariant_b5_damage_found_after_the_read_back_stops_pruning() {
         back_up(&mut world, hours, 7);
     }
     damage(&mut world, 4);
-    assert_eq!(world.ok(removal(&[(1, 3)], &[(4, 4)])), Outcome::PointsRemoved { removed: 0 });
+    assert_eq!(world.ok(removal(&[(1, 3)], &[(4, 4)])), Outcome::BackupsRemoved { removed: 0 });
     let now = LogTime::from_millis(world.now_ms);
     let due = world.state.removal_due(world.state.cluster(&cluster(1)).unwrap(), now, 0).unwrap();
     let to_read = world.state.bundles_to_verify(&cluster(1), &due.verified);
@@ -190,7 +190,7 @@ fn findings_of_level_7_agents_hold_backups() {
             "it is another cluster than before; last point of the first one: 2",
         ),
     ] {
-        let mut world = CoreTestWorld::with_first_point();
+        let mut world = CoreTestWorld::with_first_backup();
         activate_policies(&mut world, everywhere(&[(RetentionRule::Daily, 1)]));
         (0..3).for_each(|_| back_up(&mut world, 24, 7));
         world.ok(raise(kind, message, &[]));
@@ -278,7 +278,7 @@ proptest! {
                 _ => {}
             }
             let state = &world.state;
-            prop_assert!(state.points(&cluster(1)).any(|point| state.absent_of(point) == 0));
+            prop_assert!(state.backups(&cluster(1)).any(|backup| state.absent_of(backup) == 0));
         }
     }
 }

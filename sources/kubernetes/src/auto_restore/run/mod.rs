@@ -8,17 +8,17 @@ mod state;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use point::encrypt::EncryptError;
-use point::files::HomeError;
-use point::opened::{OpenedPoint, PointError};
-use point::point_store::{PointSelector, StoreError};
-use point::progress::NoProgress;
-use point::restore::{
+use backup::encrypt::EncryptError;
+use backup::files::HomeError;
+use backup::opened::{BackupReadError, OpenedBackup};
+use backup::progress::NoProgress;
+use backup::restore::{
     ConflictPolicy, Fence, ItemOutcome, ItemReport, RestoreAction, RestoreError,
     RestoreItemSelection, RestoreOptions, RestoreOutcome, RestorePlan, RestoreRun, RestoreVerdict,
     TargetReport,
 };
-use point::source::{AgentBackupAccess, GuardError, GuardHost};
+use backup::source::{AgentBackupAccess, GuardError, GuardHost};
+use backup::store::{BackupSelector, StoreError};
 use proto::env::{BoxFuture, Env};
 use proto_types::{Code, Sequence, SessionId, count};
 use tokio::runtime::Handle;
@@ -26,7 +26,7 @@ use tokio::runtime::Handle;
 use super::internal_state::InternalState;
 use super::lease::{LeaseError, RestoreLease};
 use super::unfinished::{RestoreJournal, UnfinishedRestore};
-use crate::restore::{KubernetesTarget, PlannedObject, PointObjects};
+use crate::restore::{BackupObjects, KubernetesTarget, PlannedObject};
 use crate::{ApiFailure, KubeApi, KubeConnection, MonitoredController};
 
 /// The result of a completed automatic restore.
@@ -51,7 +51,7 @@ pub(crate) enum AutoRestoreError {
     Store(#[from] StoreError),
     /// The backup could not be opened.
     #[error(transparent)]
-    Point(#[from] PointError),
+    Open(#[from] BackupReadError),
     /// A Kubernetes API request failed.
     #[error(transparent)]
     Api(#[from] ApiFailure),
@@ -87,7 +87,7 @@ impl AutoRestoreError {
             Self::Backup(error) => error.code(),
             Self::Note(error) => error.code(),
             Self::Store(error) => error.code(),
-            Self::Point(error) => error.code(),
+            Self::Open(error) => error.code(),
             Self::Api(error) | Self::Lease(LeaseError::Api(error)) => error.code(),
             Self::Lease(LeaseError::Held) => Code::Busy,
             Self::Lease(LeaseError::Newer { .. }) => Code::StaleEpoch,
@@ -111,7 +111,7 @@ pub(super) struct AutoRestoreJob {
     /// The controller's name in findings and persisted state.
     pub(super) label: String,
     /// The backup to restore from.
-    pub(super) point: Sequence,
+    pub(super) backup: Sequence,
     /// The progress of an earlier attempt.
     pub(super) unfinished: Option<UnfinishedRestore>,
     pub(super) state_dir: PathBuf,
@@ -144,7 +144,7 @@ impl AutoRestoreJob {
     async fn restore_with_lease(&mut self) -> Result<AutoRestoreSummary, AutoRestoreError> {
         let safety = match self.own {
             // An empty controller cannot be backed up, so a safety file is written instead.
-            Some(_) => self.point,
+            Some(_) => self.backup,
             None => Sequence::new(self.service.back_up_all().await?.sequence),
         };
         let access = self.service.access().await.ok_or_else(missing_backup)?;
@@ -168,13 +168,13 @@ impl AutoRestoreJob {
         safety: Sequence,
     ) -> Result<AutoRestoreSummary, AutoRestoreError> {
         let first = self.unfinished.as_ref().map_or(safety, |unfinished| unfinished.safety);
-        let point = open(&guarded.access, self.point, &self.env).await?;
+        let backup = open(&guarded.access, self.backup, &self.env).await?;
         let newest = open(&guarded.access, safety, &self.env).await?;
         if first == safety {
-            return self.write(guarded, &point, &newest, &newest).await;
+            return self.write(guarded, &backup, &newest, &newest).await;
         }
         let first = open(&guarded.access, first, &self.env).await?;
-        self.write(guarded, &point, &newest, &first).await
+        self.write(guarded, &backup, &newest, &first).await
     }
 
     /// Restores the objects. `newest` contains the current state, and `first` the state before the
@@ -182,9 +182,9 @@ impl AutoRestoreJob {
     async fn write(
         &mut self,
         guarded: &LeaseFence,
-        opened: &OpenedPoint,
-        newest: &OpenedPoint,
-        first: &OpenedPoint,
+        opened: &OpenedBackup,
+        newest: &OpenedBackup,
+        first: &OpenedBackup,
     ) -> Result<AutoRestoreSummary, AutoRestoreError> {
         let cluster = KubernetesTarget {
             connection: self.connection.clone(),
@@ -229,7 +229,7 @@ impl AutoRestoreJob {
             return Err(AutoRestoreError::NotEmpty { example: object.path.clone() });
         }
         let unfinished = self.unfinished.take().unwrap_or_else(|| UnfinishedRestore {
-            point: self.point,
+            backup: self.backup,
             safety: first.info().sequence,
             left: None,
             written: 0,
@@ -242,7 +242,7 @@ impl AutoRestoreJob {
         {
             // Overwrite a fresh installation's defaults, unless they were modified after the first
             // attempt.
-            let before = PointObjects::of(first, Some(&self.source));
+            let before = BackupObjects::of(first, Some(&self.source));
             let is_again = unfinished.tries > 1;
             for object in &mut plan.objects {
                 let is_default = self.controller.defaults.matches(object.path.as_bytes());
@@ -330,10 +330,10 @@ fn missing_backup() -> GuardError {
 /// Opens a backup of the agent's own cluster. The caller must end its store.
 pub(super) async fn open(
     access: &AgentBackupAccess,
-    point: Sequence,
+    backup: Sequence,
     env: &Env,
-) -> Result<OpenedPoint, AutoRestoreError> {
-    Ok(access.open(PointSelector::Sequence(point), env).await?)
+) -> Result<OpenedBackup, AutoRestoreError> {
+    Ok(access.open(BackupSelector::Sequence(backup), env).await?)
 }
 
 /// A fence that checks the Lease and the agent's epoch before each phase.
@@ -354,7 +354,7 @@ impl Fence for LeaseFence {
 
 #[cfg(test)]
 mod tests {
-    use point::restore::OmissionReason;
+    use backup::restore::OmissionReason;
 
     use super::*;
 

@@ -5,9 +5,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use point::opened::OpenedPoint;
-use point::progress::NoProgress;
-use point::restore::{Fence, RestoreError, RestoreItemSelection, RestoreOptions, RestoreRun};
+use backup::opened::OpenedBackup;
+use backup::progress::NoProgress;
+use backup::restore::{Fence, RestoreError, RestoreItemSelection, RestoreOptions, RestoreRun};
 use proto_types::Code;
 
 use super::{AutoRestoreError, AutoRestoreJob, AutoRestoreSummary, LeaseFence};
@@ -23,7 +23,7 @@ impl AutoRestoreJob {
         guarded: &LeaseFence,
         own: &dyn InternalState,
     ) -> Result<AutoRestoreSummary, AutoRestoreError> {
-        let point = super::open(&guarded.access, self.point, &self.env).await?;
+        let backup = super::open(&guarded.access, self.backup, &self.env).await?;
         let fenced = async {
             loop {
                 tokio::time::sleep(RENEWAL_INTERVAL).await;
@@ -33,7 +33,7 @@ impl AutoRestoreJob {
             }
         };
         let done = tokio::select! {
-            done = self.write_state(guarded, own, &point) => done,
+            done = self.write_state(guarded, own, &backup) => done,
             error = fenced => Err(error.into()),
         };
         // Do not retry after success, or after a conflict with existing state.
@@ -53,7 +53,7 @@ impl AutoRestoreJob {
         &mut self,
         guarded: &LeaseFence,
         own: &dyn InternalState,
-        point: &OpenedPoint,
+        backup: &OpenedBackup,
     ) -> Result<AutoRestoreSummary, AutoRestoreError> {
         let target = own.target(match &self.unfinished {
             None => RestoreAttempt::First,
@@ -65,15 +65,15 @@ impl AutoRestoreJob {
                 sources: Some([self.source.clone()].into()),
                 ..RestoreItemSelection::default()
             },
-            on_conflict: point::restore::ConflictPolicy::Overwrite,
+            on_conflict: backup::restore::ConflictPolicy::Overwrite,
             safety_directory: Some(self.state_dir.clone()),
         };
-        let mut part = target.plan(point, request).await?;
+        let mut part = target.plan(backup, request).await?;
         let (begun, begun_ms) =
             (RestoreJournal::at(&self.state_dir), self.env.clock.now().as_millis());
         let first = UnfinishedRestore {
-            point: self.point,
-            safety: self.point,
+            backup: self.backup,
+            safety: self.backup,
             left: None,
             written: 0,
             tries: 1,
@@ -94,6 +94,6 @@ impl AutoRestoreJob {
         // The CLI fails on these items. The agent imports the state only once, because a retry would
         // overwrite a running controller, so it reports their number in a critical finding.
         let mismatches = report.items.iter().filter(|item| item.outcome.is_bad()).count();
-        Ok(AutoRestoreSummary { objects: unfinished.written, mismatches, safety: self.point })
+        Ok(AutoRestoreSummary { objects: unfinished.written, mismatches, safety: self.backup })
     }
 }

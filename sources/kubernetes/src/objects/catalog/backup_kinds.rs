@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, HashSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use backup::history::{self, BackupView, HistoryItemFilter, HistoryReader};
+use backup::opened::{BackupReadError, OpenedBackup};
+use backup::progress::NoProgress;
+use backup::store::BackupInfo;
 use bundle::{Item, ItemKind};
-use point::history::{self, BackupView, HistoryItemFilter, HistoryReader};
-use point::opened::{OpenedPoint, PointError};
-use point::point_store::PointInfo;
-use point::progress::NoProgress;
 
 use super::KindCatalog;
 use crate::objects::name::ObjectName;
@@ -24,8 +24,8 @@ impl KindCatalog {
     /// Adds the kinds of a backup. Fails if CRDs must be read and the coordinators are unreachable.
     /// Damaged CRDs are skipped.
     #[proto::boxed]
-    pub async fn add_backup(&mut self, point: &OpenedPoint) -> Result<(), PointError> {
-        let manifest = point.manifest();
+    pub async fn add_backup(&mut self, backup: &OpenedBackup) -> Result<(), BackupReadError> {
+        let manifest = backup.manifest();
         for metadata in manifest.metadata.values() {
             self.fill(&Self::decode(metadata), |_| true);
         }
@@ -41,8 +41,8 @@ impl KindCatalog {
             name.is_some_and(|(_, group)| groups.contains(group))
                 && !manifest.metadata.contains_key(&item.key.source)
         };
-        let crds = manifest.items.iter().filter(is_needed).map(|item| (point.info(), item));
-        self.add_crds(&HistoryReader::of(point), &crds.collect::<Vec<_>>()).await
+        let crds = manifest.items.iter().filter(is_needed).map(|item| (backup.info(), item));
+        self.add_crds(&HistoryReader::of(backup), &crds.collect::<Vec<_>>()).await
     }
 
     /// Adds the kinds that only older backups have, for example because their CRD was deleted.
@@ -50,8 +50,8 @@ impl KindCatalog {
     pub async fn add_history(
         &mut self,
         reader: &HistoryReader<'_>,
-        points: &[PointInfo],
-    ) -> Result<(), PointError> {
+        backups: &[BackupInfo],
+    ) -> Result<(), BackupReadError> {
         let wanted: HistoryItemFilter = Arc::new(|item: &Item| crd_name(item).is_some());
         let (mut crds, mut last) = (BTreeMap::new(), Arc::default());
         let see = |BackupView { info, items, metadata, .. }| {
@@ -64,7 +64,7 @@ impl KindCatalog {
             last = metadata;
             ControlFlow::Continue(())
         };
-        history::walk(reader, points, Some(&wanted), &NoProgress, see).await?;
+        history::walk(reader, backups, Some(&wanted), &NoProgress, see).await?;
         let known: HashSet<String> =
             self.iter().map(|(_, known)| format!("{}.{}", known.plural, known.group)).collect();
         let unknown = crds
@@ -76,8 +76,8 @@ impl KindCatalog {
     async fn add_crds(
         &mut self,
         reader: &HistoryReader<'_>,
-        crds: &[(&PointInfo, &Item)],
-    ) -> Result<(), PointError> {
+        crds: &[(&BackupInfo, &Item)],
+    ) -> Result<(), BackupReadError> {
         for content in reader.contents(crds).await?.into_iter().flatten() {
             self.add_crd(&serde_json::from_slice(&content).unwrap_or_default());
         }

@@ -1,8 +1,8 @@
 //! Matches user-supplied names against kinds and objects as `kubectl` does: by kind, plural or
 //! short name, with or without the group.
 
-use point::patterns::Patterns;
-use point::source::ItemNameQuery;
+use backup::patterns::Patterns;
+use backup::source::ItemNameQuery;
 
 use super::KindCatalog;
 use crate::objects::name::ObjectName;

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use ::kube::core::{Selector, SelectorExt};
+use backup::restore::{ItemOutcome, RestoreAction};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
-use point::restore::{ItemOutcome, RestoreAction};
 use serde_json::Value;
 
 use super::{ObjectResult, PlanExecutor, crd_validation};

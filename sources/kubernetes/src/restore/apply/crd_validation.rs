@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use ::kube::api::{PostParams, Request};
-use point::restore::{ItemOutcome, RestoreAction};
+use backup::restore::{ItemOutcome, RestoreAction};
 use serde_json::{Value, json};
 
 use super::create::is_denied;

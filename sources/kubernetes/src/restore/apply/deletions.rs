@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, HashSet};
 
 use ::kube::api::{DeleteParams, Preconditions, Request};
+use backup::restore::{ExtraItem, ItemOutcome, ItemReport, RestoreAction, TargetReport};
 use futures::{StreamExt, stream};
-use point::restore::{ExtraItem, ItemOutcome, ItemReport, RestoreAction, TargetReport};
 use serde_json::Value;
 
 use super::writer::CONFLICTS_MAX;

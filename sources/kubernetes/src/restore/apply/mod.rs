@@ -26,11 +26,11 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use futures::{StreamExt, stream};
-use point::progress::{Phase as Shown, ProgressEvent};
-use point::restore::{
+use backup::progress::{Phase as Shown, ProgressEvent};
+use backup::restore::{
     ConflictPolicy, ItemOutcome, ItemReport, RestoreAction, RestoreError, RestoreRun, TargetReport,
 };
+use futures::{StreamExt, stream};
 use serde_json::Value;
 use tokio::sync::{Mutex, RwLock, Semaphore};
 use zeroize::Zeroizing;

@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use backup::restore::{ItemOutcome, RestoreAction};
 use futures::{StreamExt, stream};
-use point::restore::{ItemOutcome, RestoreAction};
 use serde_json::Value;
 
 use super::compare::{ObjectObservation, owner_uids};

@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, HashSet};
 use std::time::{Duration, Instant};
 
+use backup::restore::{ItemOutcome, RestoreAction};
 use futures::{StreamExt, stream};
-use point::restore::{ItemOutcome, RestoreAction};
 use serde_json::{Value, json};
 
 use super::writer::{CONFLICTS_MAX, merge_patch_request};

@@ -3,7 +3,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use point::restore::RestoreAction;
+use backup::restore::RestoreAction;
 use serde_json::Value;
 
 use super::create::is_denied;

@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
+use backup::restore::{ConflictPolicy, RestoreAction};
 use futures::{StreamExt, stream};
-use point::restore::{ConflictPolicy, RestoreAction};
 use serde_json::{Value, json};
 
 use super::writer::{CONFLICTS_MAX, merge_patch_request};

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ::kube::api::{DeleteParams, ListParams, PostParams, Request};
-use point::restore::RestoreAction;
+use backup::restore::RestoreAction;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use point::restore::RestoreAction;
+use backup::restore::RestoreAction;
 use serde_json::Value;
 
 use super::PlanExecutor;

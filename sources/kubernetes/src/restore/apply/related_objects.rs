@@ -5,8 +5,8 @@ use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
 
+use backup::restore::RestoreAction;
 use futures::{StreamExt, stream};
-use point::restore::RestoreAction;
 use serde_json::Value;
 
 use super::writer::CONFLICTS_MAX;

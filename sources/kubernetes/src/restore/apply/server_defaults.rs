@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use backup::restore::ConflictPolicy;
 use futures::{StreamExt, stream};
-use point::restore::ConflictPolicy;
 use serde_json::Value;
 
 use super::compare::{ObjectObservation, ObservationResult};

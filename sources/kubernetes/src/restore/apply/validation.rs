@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Mutex;
 
-use point::restore::{
+use backup::restore::{
     ConflictPolicy, ItemOutcome, RestoreAction, RestoreError, RestoreRun, TargetReport,
 };
 use proto_types::{count, lock};

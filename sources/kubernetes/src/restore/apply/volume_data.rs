@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use point::restore::{ItemOutcome, RestoreAction, TargetReport};
+use backup::restore::{ItemOutcome, RestoreAction, TargetReport};
 use proto_types::count;
 use serde_json::json;
 

@@ -2,8 +2,8 @@
 
 use std::cell::Cell;
 
+use backup::restore::WriteResult;
 use http::Method;
-use point::restore::WriteResult;
 use serde_json::Value;
 
 use crate::api::{ApiFailure, KubeApi, RequestDescription};

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use ::kube::api::{
     DeleteParams, Patch, PatchParams, PostParams, Preconditions, Request, ValidationDirective,
 };
+use backup::restore::RestoreAction;
 use http::HeaderValue;
 use http::header::ACCEPT;
-use point::restore::RestoreAction;
 use serde_json::Value;
 use tokio::sync::Mutex;
 use zeroize::Zeroizing;

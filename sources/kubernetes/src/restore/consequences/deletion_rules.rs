@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
-use point::restore::RestoreAction;
+use backup::restore::RestoreAction;
 
 use super::ownership::OwnershipGraph;
 use super::references::{self, Reference};

@@ -14,8 +14,8 @@ mod schema_change;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
+use backup::restore::{ConflictPolicy, RestoreAction};
 use futures::{StreamExt, stream};
-use point::restore::{ConflictPolicy, RestoreAction};
 use serde_json::{Value, json};
 
 use self::deletion_rules::{DeletionProposal, DeletionRules, is_container};

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use point::restore::RestoreAction;
+use backup::restore::RestoreAction;
 use serde_json::Value;
 
 use super::{DataLoss, join_names};

@@ -5,11 +5,11 @@ mod portable;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use backup::history::item_comparison::is_key;
+use backup::history::items::find;
+use backup::opened::OpenedBackup;
+use backup::restore::{RestoreError, RestoreItemSelection, contents};
 use bundle::{FileTime, Item, ItemKey, ItemKind};
-use point::history::item_comparison::is_key;
-use point::history::items::find;
-use point::opened::OpenedPoint;
-use point::restore::{RestoreError, RestoreItemSelection, contents};
 use proto_types::{Code, count};
 use serde_json::Value;
 use zeroize::Zeroizing;
@@ -32,7 +32,7 @@ const TRANSIENT_OMITTED: &str = "finished and transient objects are written only
 /// The selected objects of a backup as manifests.
 pub struct ManifestFiles {
     /// A view of the backup with one file per object.
-    pub files: OpenedPoint,
+    pub files: OpenedBackup,
     /// The path of each file's object.
     pub origins: BTreeMap<Vec<u8>, Vec<u8>>,
     /// Warnings about omitted objects, and about those that kubectl cannot fully restore.
@@ -86,11 +86,11 @@ impl<'a> Conversion<'a> {
 /// that they need.
 #[proto::boxed]
 pub async fn to_manifests(
-    point: &OpenedPoint,
+    backup: &OpenedBackup,
     choice: &RestoreItemSelection,
     include_secrets: bool,
 ) -> Result<ManifestFiles, RestoreError> {
-    let (items, mut selection) = (&point.manifest().items, choice.selection());
+    let (items, mut selection) = (&backup.manifest().items, choice.selection());
     selection.exclude = selection.exclude.without_directory_only();
     let objects = |is_wanted: &dyn Fn(&Item) -> bool| -> Vec<usize> {
         let is_wanted = |item: &Item| item.kind == ItemKind::Object && is_wanted(item);
@@ -99,10 +99,10 @@ pub async fn to_manifests(
     let selected = objects(&|item| choice.matches_name(item) && selection.chooses(&item.key.path));
     let sources: BTreeSet<&String> = selected.iter().map(|it| &items[*it].key.source).collect();
     let mut conversion = Conversion::default();
-    conversion.catalog.add_backup(point).await?;
+    conversion.catalog.add_backup(backup).await?;
 
     let mut omitted = BTreeMap::<&ItemKey, &str>::new();
-    for (index, bytes) in contents(point, &selected).await? {
+    for (index, bytes) in contents(backup, &selected).await? {
         let item = &items[index];
         let (name, object) = parse(item, &bytes).ok_or(KubeRestoreError::NotAnObject { index })?;
         if !choice.matches_content(&bytes)
@@ -143,7 +143,7 @@ pub async fn to_manifests(
             && !selection.exclude.matches(&item.key.path)
             && (include_secrets || !is_key(item))
     });
-    for (index, bytes) in contents(point, &required).await? {
+    for (index, bytes) in contents(backup, &required).await? {
         let item = &items[index];
         let (name, object) = parse(item, &bytes).ok_or(KubeRestoreError::NotAnObject { index })?;
         conversion.add(item, &name, object, true);
@@ -159,7 +159,7 @@ pub async fn to_manifests(
     }
     warnings.extend(conversion.warnings.iter().map(|(text, all)| format!("{}: {text}", list(all))));
 
-    let seconds = i64::try_from(point.info().taken_ms.as_millis() / 1000).unwrap_or(0);
+    let seconds = i64::try_from(backup.info().taken_ms.as_millis() / 1000).unwrap_or(0);
     let (mut files, mut commands, mut origins) = (Vec::new(), Vec::new(), BTreeMap::new());
     for (source, manifests) in conversion.manifests {
         let root = if sources.len() > 1 { format!("{source}/") } else { String::new() };
@@ -175,7 +175,7 @@ pub async fn to_manifests(
     let terminating = omitted.iter().filter(|(_, reason)| **reason == TERMINATING_OMITTED);
     let terminating =
         terminating.map(|(key, _)| String::from_utf8_lossy(&key.path).into_owned()).collect();
-    Ok(ManifestFiles { files: point.with_items(files), origins, warnings, terminating, commands })
+    Ok(ManifestFiles { files: backup.with_items(files), origins, warnings, terminating, commands })
 }
 
 fn parse(item: &Item, bytes: &[u8]) -> Option<(ObjectName, Value)> {

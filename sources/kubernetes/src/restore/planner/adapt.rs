@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use point::opened::OpenedPoint;
-use point::restore::RestoreAction;
+use backup::opened::OpenedBackup;
+use backup::restore::RestoreAction;
 use proto_types::count;
 use serde_json::Value;
 
@@ -26,7 +26,7 @@ use crate::restore::{KubeOptions, KubeRestoreError, transform};
 
 /// The inputs for adapting the objects of one restore.
 pub(crate) struct ObjectAdapter<'a> {
-    point: &'a OpenedPoint,
+    backup: &'a OpenedBackup,
     options: &'a KubeOptions,
     api: &'a KubeApi,
     kinds: &'a ServedKinds,
@@ -40,19 +40,19 @@ pub(crate) struct ObjectAdapter<'a> {
 
 impl<'a> ObjectAdapter<'a> {
     pub(crate) async fn new(
-        point: &'a OpenedPoint,
+        backup: &'a OpenedBackup,
         options: &'a KubeOptions,
         api: &'a KubeApi,
         kinds: &'a ServedKinds,
         mapper: &'a NamespaceMapper<'a>,
     ) -> Result<Self, KubeRestoreError> {
         let mut catalog = kinds.catalog().clone();
-        catalog.add_backup(point).await?;
-        let items = point.manifest().items.iter().filter(|_| !options.namespaces.is_empty());
+        catalog.add_backup(backup).await?;
+        let items = backup.manifest().items.iter().filter(|_| !options.namespaces.is_empty());
         let namespaces =
             items.filter_map(|item| ObjectName::parse(&item.key.path)?.namespace).collect();
         let (rules, schemas) = (options.rules.with_built_in(), PatchSchemas::default());
-        Ok(Self { point, options, api, kinds, mapper, rules, catalog, schemas, namespaces })
+        Ok(Self { backup, options, api, kinds, mapper, rules, catalog, schemas, namespaces })
     }
 
     /// Adapts a normalized object from the backup's `source`, and its status. Also returns its name in
@@ -68,7 +68,7 @@ impl<'a> ObjectAdapter<'a> {
             .map(|(namespace, name)| (namespace.to_owned(), name.to_owned()));
         let mut adapted = ObjectAdaptation { helm_release, ..ObjectAdaptation::default() };
         let mut initial = rollouts::initial_form(
-            self.point,
+            self.backup,
             source,
             original,
             (object, status.as_ref()),
@@ -134,7 +134,7 @@ impl<'a> ObjectAdapter<'a> {
         let served = self.kinds.in_version(&name.kind, version).or(self.kinds.get(&name.kind));
         let mut schema = None;
         if transforms.needs_schema(resource) {
-            self.schemas.load(self.api, self.point, source, served, resource).await?;
+            self.schemas.load(self.api, self.backup, source, served, resource).await?;
             schema = self.schemas.get(&name.kind, served, resource, version);
         }
         let categories = known.map_or(&[][..], |it| &it.categories);

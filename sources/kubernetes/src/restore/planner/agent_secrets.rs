@@ -6,11 +6,11 @@
 
 use std::sync::Arc;
 
+use backup::opened::OpenedBackup;
+use backup::restore::{OmissionReason, RestoreAction};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bundle::Keyring;
-use point::opened::OpenedPoint;
-use point::restore::{OmissionReason, RestoreAction};
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
@@ -30,8 +30,8 @@ pub(crate) const KEK_ENTRY: &str = "kek.key";
 pub(crate) const SIGNING_KEY_ENTRY: &str = "signing.key";
 
 /// Returns the name of the Secret in which the agent that made a backup stores its cluster key.
-pub(crate) fn key_secret_name(point: &OpenedPoint) -> Option<ObjectName> {
-    let mut sources = point.manifest().metadata.values();
+pub(crate) fn key_secret_name(backup: &OpenedBackup) -> Option<ObjectName> {
+    let mut sources = backup.manifest().metadata.values();
     sources.find_map(|metadata| KindCatalog::decode(metadata).cluster_key_secret())
 }
 
@@ -53,12 +53,12 @@ fn key_secret(name: &ObjectName, keyring: &Keyring) -> Arc<Zeroizing<Vec<u8>>> {
 /// restored in place in the original cluster. As a dependency, it is created only if it is missing.
 pub(crate) async fn add_key_secret(
     cluster_uid: Option<&str>,
-    point: &OpenedPoint,
+    backup: &OpenedBackup,
     options: &KubeOptions,
     objects: &mut Vec<PlannedObject>,
 ) -> Result<Option<ObjectName>, KubeRestoreError> {
-    let manifest = point.manifest();
-    for (source, metadata) in manifest.metadata.iter().filter(|_| !point.is_safety_file()) {
+    let manifest = backup.manifest();
+    for (source, metadata) in manifest.metadata.iter().filter(|_| !backup.is_safety_file()) {
         let Some(name) = KindCatalog::decode(metadata).cluster_key_secret() else { continue };
         let is_sibling = |object: &&PlannedObject| {
             object.name.namespace == name.namespace && !object.is_copy() && !object.for_others
@@ -74,12 +74,12 @@ pub(crate) async fn add_key_secret(
             continue;
         };
         item.key.path = name.path();
-        let bytes = key_secret(&name, point.keyring());
+        let bytes = key_secret(&name, backup.keyring());
         let is_selected = options.choice.selection().chooses(&item.key.path)
             && options.choice.matches_name(&item)
             && options.choice.matches_content(&bytes);
         let Some(uid) = cluster_uid.filter(|_| is_selected) else { continue };
-        if !KubernetesTarget::sources_in(point, uid).await?.contains(source) {
+        if !KubernetesTarget::sources_in(backup, uid).await?.contains(source) {
             continue;
         }
         let remark = "rebuilt from the backup's keys";

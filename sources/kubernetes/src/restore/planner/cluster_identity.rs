@@ -3,9 +3,9 @@
 
 use std::collections::HashSet;
 
+use backup::opened::OpenedBackup;
+use backup::restore::contents;
 use bundle::ItemKind;
-use point::opened::OpenedPoint;
-use point::restore::contents;
 use serde_json::Value;
 
 use crate::CLUSTER_ITEM;
@@ -26,7 +26,7 @@ pub(crate) struct ClusterIdentity {
 
 /// Identifies the target. Fails unless it is the backed-up cluster or `--into-cluster` names it.
 pub(crate) async fn check(
-    point: &OpenedPoint,
+    backup: &OpenedBackup,
     options: &KubeOptions,
     api: &KubeApi,
     chosen: &[SelectedObject],
@@ -39,7 +39,7 @@ pub(crate) async fn check(
     if let Some(expected) = options.into_cluster.clone().filter(|expected| *expected != name) {
         return Err(KubeRestoreError::OtherName { expected, found: name });
     }
-    let items = &point.manifest().items;
+    let items = &backup.manifest().items;
     // Check only the selected sources, because a directory source may have a file with the same
     // name.
     let sources: HashSet<&str> =
@@ -52,7 +52,7 @@ pub(crate) async fn check(
         })
         .collect();
     let (mut is_same, mut is_other) = (true, false);
-    for bytes in contents(point, &places).await?.values() {
+    for bytes in contents(backup, &places).await?.values() {
         let about: Value = serde_json::from_slice(bytes).unwrap_or_default();
         let name = name.clone();
         let error = match (about["kubeSystemUid"].as_str(), uid.clone()) {

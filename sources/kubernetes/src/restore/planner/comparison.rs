@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use point::restore::{ConflictPolicy, RestoreAction};
+use backup::restore::{ConflictPolicy, RestoreAction};
 use serde_json::Value;
 
 use super::volumes::bound_volumes;

@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 
 use ::kube::api::{GetParams, Request};
-use point::opened::OpenedPoint;
-use point::restore::contents;
+use backup::opened::OpenedBackup;
+use backup::restore::contents;
 use serde_json::Value;
 
 use crate::api::{ApiFailure, KubeApi, RequestDescription};
@@ -88,7 +88,7 @@ impl<'a> NamespaceMapper<'a> {
     /// restored to its original namespace.
     pub(crate) fn check(
         &self,
-        point: &OpenedPoint,
+        backup: &OpenedBackup,
         objects: &[PlannedObject],
     ) -> Result<(), KubeRestoreError> {
         let is_in = |name: &ObjectName, from: &String| {
@@ -97,7 +97,7 @@ impl<'a> NamespaceMapper<'a> {
         };
         // Cluster-scoped objects may be selected alone, to map the namespaces that they refer to.
         let are_in_none = objects.iter().all(|o| o.name.namespace.is_none() && !o.is_copy());
-        let items = || point.manifest().items.iter();
+        let items = || backup.manifest().items.iter();
         let is_moved = |from: &&String| match are_in_none {
             true => {
                 items().any(|i| ObjectName::parse(&i.key.path).is_some_and(|n| is_in(&n, from)))
@@ -158,7 +158,7 @@ fn mapping_notes(notes: &NamespaceMappingNotes) -> Vec<String> {
 /// selected.
 pub(crate) async fn note_missing_permissions(
     api: &KubeApi,
-    point: &OpenedPoint,
+    backup: &OpenedBackup,
     options: &KubeOptions,
     objects: &mut [PlannedObject],
 ) -> Result<(), KubeRestoreError> {
@@ -168,7 +168,7 @@ pub(crate) async fn note_missing_permissions(
     {
         return Ok(());
     }
-    let items = point.manifest().items.iter().enumerate();
+    let items = backup.manifest().items.iter().enumerate();
     let bindings = items.filter_map(|(place, item)| {
         let name = ObjectName::parse(&item.key.path)?;
         let is_binding = name.kind.is("rbac.authorization.k8s.io", "ClusterRoleBinding");
@@ -177,7 +177,7 @@ pub(crate) async fn note_missing_permissions(
     });
     let bindings: Vec<(usize, ObjectName)> = bindings.collect();
     let places: Vec<usize> = bindings.iter().map(|(place, _)| *place).collect();
-    let contents = contents(point, &places).await?;
+    let contents = contents(backup, &places).await?;
     for (place, binding) in bindings {
         let bytes = contents.get(&place).map(|bytes| bytes.as_slice()).unwrap_or_default();
         let value: Value = serde_json::from_slice(bytes).unwrap_or_default();

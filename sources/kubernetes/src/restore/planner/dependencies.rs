@@ -3,8 +3,8 @@
 
 use std::collections::HashSet;
 
+use backup::opened::OpenedBackup;
 use bundle::{Item, ItemKind};
-use point::opened::OpenedPoint;
 use serde_json::Value;
 
 use crate::objects::name::{KindName, ObjectName};
@@ -24,7 +24,7 @@ const ROLE: &str = "roleRef";
 /// Returns the classes and ClusterRoles in the backup that selected objects reference. They are
 /// created if they are missing.
 pub(crate) fn cluster_dependencies(
-    point: &OpenedPoint,
+    backup: &OpenedBackup,
     options: &KubeOptions,
     objects: &[PlannedObject],
 ) -> Vec<SelectedObject> {
@@ -42,7 +42,7 @@ pub(crate) fn cluster_dependencies(
         collect_references(&value, &mut named);
     }
     let known: HashSet<&ObjectName> = objects.iter().map(|object| &object.name).collect();
-    let items = point.manifest().items.iter().enumerate();
+    let items = backup.manifest().items.iter().enumerate();
     let needed =
         |(place, item): (usize, &Item)| {
             let of_source = options.choice.matches_source(item);

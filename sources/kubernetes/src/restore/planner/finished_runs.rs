@@ -12,8 +12,8 @@ use crate::objects::name::{KindName, ObjectName};
 pub(super) use crate::objects::run_detection::is_finished;
 use crate::restore::apply::status;
 use crate::restore::plan::{ActionGround, KubePlan, PlannedObject};
-use point::patterns::Patterns;
-use point::restore::RestoreAction;
+use backup::patterns::Patterns;
+use backup::restore::RestoreAction;
 
 use crate::config::select::names_object;
 

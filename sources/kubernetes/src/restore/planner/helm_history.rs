@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
+use backup::opened::OpenedBackup;
+use backup::restore::ConflictPolicy;
 use futures::{StreamExt, stream};
-use point::opened::OpenedPoint;
-use point::restore::ConflictPolicy;
 use serde_json::Value;
 
 use crate::api::kinds::{ServedKinds, name_of};
@@ -29,7 +29,7 @@ const DEPLOYED: &str = "deployed";
 pub(crate) async fn reconcile(
     api: &KubeApi,
     kinds: &ServedKinds,
-    point: &OpenedPoint,
+    backup: &OpenedBackup,
     options: &KubeOptions,
     objects: &mut Vec<PlannedObject>,
 ) -> Vec<String> {
@@ -55,7 +55,7 @@ pub(crate) async fn reconcile(
             Ok(live) if !live.is_empty() && live.values().all(|it| is_journaled(release, it)) => {
                 None
             }
-            Ok(live) => ReleaseHistory { point, options, kinds, planned, live }
+            Ok(live) => ReleaseHistory { backup, options, kinds, planned, live }
                 .reconcile(objects, &mut added),
             Err(failure) => Some(format!("cannot check for newer revisions: {failure}")),
         };
@@ -107,7 +107,7 @@ async fn live_records(
 }
 
 struct ReleaseHistory<'a> {
-    point: &'a OpenedPoint,
+    backup: &'a OpenedBackup,
     options: &'a KubeOptions,
     kinds: &'a ServedKinds,
     /// The plan index of each revision in the backup.
@@ -183,7 +183,7 @@ impl ReleaseHistory<'_> {
         );
         let mut warning = format!("revision {revision} supersedes the cluster's revision {newest}");
         if newest > revision {
-            let millis = i64::try_from(self.point.env().clock.now().as_millis()).unwrap_or(0);
+            let millis = i64::try_from(self.backup.env().clock.now().as_millis()).unwrap_or(0);
             let (now, next) = (
                 jiff::Timestamp::from_millisecond(millis).unwrap_or_default(),
                 newest.saturating_add(1),
@@ -215,8 +215,12 @@ impl ReleaseHistory<'_> {
         let is_planned =
             |name: &ObjectName| objects.binary_search_by(|it| it.name.cmp(name)).is_ok();
         let unselected: HashSet<_> = members.iter().filter(|name| !is_planned(name)).collect();
-        let names =
-            self.point.manifest().items.iter().filter_map(|item| ObjectName::parse(&item.key.path));
+        let names = self
+            .backup
+            .manifest()
+            .items
+            .iter()
+            .filter_map(|item| ObjectName::parse(&item.key.path));
         names
             .map(|name| decide::mapped(&name, &self.options.namespaces))
             .filter(|name| unselected.contains(name))

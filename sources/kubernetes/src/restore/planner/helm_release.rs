@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use backup::opened::OpenedBackup;
+use backup::restore::RestoreAction;
 use bundle::ItemKind;
-use point::opened::OpenedPoint;
-use point::restore::RestoreAction;
 use serde_json::Value;
 
 use crate::api::kinds::ServedKinds;
@@ -99,7 +99,7 @@ impl ReleaseCompanions {
     /// companions in the backup.
     pub(crate) fn select(
         &self,
-        point: &OpenedPoint,
+        backup: &OpenedBackup,
         options: &KubeOptions,
         objects: &[PlannedObject],
     ) -> (Vec<SelectedObject>, Option<String>) {
@@ -109,7 +109,7 @@ impl ReleaseCompanions {
         }
         let selected: BTreeSet<&ObjectName> = objects.iter().map(|object| &object.name).collect();
         let choice = &options.choice;
-        for (place, item) in point.manifest().items.iter().enumerate() {
+        for (place, item) in backup.manifest().items.iter().enumerate() {
             let is_candidate = item.kind == ItemKind::Object && choice.matches_source(item);
             let Some(name) = ObjectName::parse(&item.key.path).filter(|_| is_candidate) else {
                 continue;

@@ -24,8 +24,8 @@ mod volumes;
 
 use std::collections::HashSet;
 
-use point::opened::OpenedPoint;
-use point::restore::RestoreAction;
+use backup::opened::OpenedBackup;
+use backup::restore::RestoreAction;
 
 use self::cluster_identity::ClusterIdentity;
 use self::neuvector_secret::VerifiedStoreSecret;
@@ -45,7 +45,7 @@ use crate::restore::rules::order::{self, OrderingInput};
 /// Inspects the cluster and plans an action for every selected object. Changes nothing. Conflicts
 /// are recorded in the plan.
 pub(super) async fn plan(
-    point: &OpenedPoint,
+    backup: &OpenedBackup,
     options: &KubeOptions,
 ) -> Result<KubePlan, KubeRestoreError> {
     let by_hand = !options.is_automatic && options.user.is_none();
@@ -54,15 +54,15 @@ pub(super) async fn plan(
         Some(user) => KubeApi::impersonate(&options.connection, user).await?.adaptive(),
         None => own.clone(),
     };
-    let verified = VerifiedStoreSecret::selected(point, options).await?;
-    let chosen = selection::select_objects(point, options, &verified)?;
-    let identity = cluster_identity::check(point, options, &api, &chosen).await?;
+    let verified = VerifiedStoreSecret::selected(backup, options).await?;
+    let chosen = selection::select_objects(backup, options, &verified)?;
+    let identity = cluster_identity::check(backup, options, &api, &chosen).await?;
     let kinds = ServedKinds::discover(&api).await?;
     let mut plan = KubePlan::new(api, kinds, identity.uid.clone());
 
     // Determine the objects.
-    selection::load(&mut plan, point, options, (chosen, &verified), &identity).await?;
-    add_implied_objects(&mut plan, point, options, &identity).await?;
+    selection::load(&mut plan, backup, options, (chosen, &verified), &identity).await?;
+    add_implied_objects(&mut plan, backup, options, &identity).await?;
     let defined: HashSet<KindName> = plan.objects.iter().filter_map(definition).collect();
     comparison::resolve_kinds(&mut plan, &defined);
 
@@ -76,14 +76,14 @@ pub(super) async fn plan(
 
     // Decide their actions, and their order.
     comparison::compare(&mut plan, options).await?;
-    apply_guards(&mut plan, point, options, &identity, &snapshots).await?;
+    apply_guards(&mut plan, backup, options, &identity, &snapshots).await?;
     plan.warnings.extend(classes.warnings(&plan.objects, options));
-    plan.left_out = selection::unselected_objects(point, options, &plan.objects);
+    plan.left_out = selection::unselected_objects(backup, options, &plan.objects);
     drop_unneeded_dependencies(&mut plan);
     plan.warnings.extend(adapt::warnings(&plan.objects, options));
     plan.waves = order::waves(&ordered(&plan.objects, &plan.kinds, &defined));
-    if point.keyring().is_read_only() {
-        plan.set_cluster_keys(Some(point.keyring()));
+    if backup.keyring().is_read_only() {
+        plan.set_cluster_keys(Some(backup.keyring()));
     }
     Ok(plan)
 }
@@ -91,18 +91,18 @@ pub(super) async fn plan(
 /// Adds the objects that the backup lacks: namespaces, the cluster key and Helm revisions.
 async fn add_implied_objects(
     plan: &mut KubePlan,
-    point: &OpenedPoint,
+    backup: &OpenedBackup,
     options: &KubeOptions,
     identity: &ClusterIdentity,
 ) -> Result<(), KubeRestoreError> {
     let KubePlan { api, kinds, objects, .. } = plan;
-    copies::note_missing_permissions(api, point, options, objects).await?;
-    namespaces::add_missing(api, point, options, objects).await?;
+    copies::note_missing_permissions(api, backup, options, objects).await?;
+    namespaces::add_missing(api, backup, options, objects).await?;
     plan.key_secret =
-        agent_secrets::add_key_secret(identity.uid.as_deref(), point, options, objects).await?;
+        agent_secrets::add_key_secret(identity.uid.as_deref(), backup, options, objects).await?;
     plan.own_releases =
-        SkippedReleases::mark(api, point, options, !identity.is_same, objects).await?;
-    plan.warnings.extend(helm_history::reconcile(api, kinds, point, options, objects).await);
+        SkippedReleases::mark(api, backup, options, !identity.is_same, objects).await?;
+    plan.warnings.extend(helm_history::reconcile(api, kinds, backup, options, objects).await);
     let chosen: HashSet<KindName> = objects.iter().map(|object| object.name.kind.clone()).collect();
     objects.retain(|object| {
         let defined = definition(object).filter(|_| object.for_others);
@@ -114,14 +114,14 @@ async fn add_implied_objects(
 /// Skips the objects whose restore would do harm.
 async fn apply_guards(
     plan: &mut KubePlan,
-    point: &OpenedPoint,
+    backup: &OpenedBackup,
     options: &KubeOptions,
     identity: &ClusterIdentity,
     snapshots: &SkippedSnapshots,
 ) -> Result<(), KubeRestoreError> {
     let KubePlan { api, kinds, objects, own_releases, key_secret, .. } = plan;
     let include = &options.choice.include;
-    let items = point.manifest().items.iter();
+    let items = backup.manifest().items.iter();
     let pods = items.filter(|item| item.key.path.starts_with(b"core/Pod/"));
     let pods = pods.filter_map(|item| ObjectName::parse(&item.key.path));
     let pods: HashSet<ObjectName> =
@@ -139,7 +139,7 @@ async fn apply_guards(
     agent_secrets::skip_agent_secrets(objects);
     // The remaining steps depend on the actions of other objects.
     if include.is_empty() {
-        bound_volumes::skip_unclaimed(point, options, objects, &pods).await?;
+        bound_volumes::skip_unclaimed(backup, options, objects, &pods).await?;
     }
     agent_secrets::report_missing_key_secret(objects, key_secret.as_ref());
     adapt::finish(objects, options);

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use point::opened::OpenedPoint;
+use backup::opened::OpenedBackup;
 use serde_json::json;
 
 use super::copies::namespace_exists;
@@ -18,7 +18,7 @@ use crate::restore::{KubeOptions, KubeRestoreError};
 /// namespace that is in the backup but was excluded is not created.
 pub(crate) async fn add_missing(
     api: &KubeApi,
-    point: &OpenedPoint,
+    backup: &OpenedBackup,
     options: &KubeOptions,
     objects: &mut Vec<PlannedObject>,
 ) -> Result<(), KubeRestoreError> {
@@ -28,7 +28,7 @@ pub(crate) async fn add_missing(
         name: name.to_owned(),
     };
     let within = objects.iter().filter_map(|object| object.name.namespace.clone());
-    let items = &point.manifest().items;
+    let items = &backup.manifest().items;
     for namespace in within.collect::<BTreeSet<String>>() {
         let name = named(&namespace);
         let first = options.namespaces.iter().find(|(_, to)| **to == namespace);

@@ -4,11 +4,11 @@
 //! The controllers encrypt their certificates with that Secret and do not notice a change. After
 //! their next restart, their admission webhooks admit everything.
 
+use backup::items::records::attribute;
+use backup::opened::{BackupReadError, OpenedBackup};
+use backup::patterns::Patterns;
+use backup::restore::{RestoreAction, contents};
 use neuvector_format::StoreSecret;
-use point::items::records::attribute;
-use point::opened::{OpenedPoint, PointError};
-use point::patterns::Patterns;
-use point::restore::{RestoreAction, contents};
 use serde_json::Value;
 use zeroize::Zeroizing;
 
@@ -38,10 +38,10 @@ pub(crate) struct VerifiedStoreSecret {
 impl VerifiedStoreSecret {
     /// Returns the verified copies of the store Secrets that the restore selects.
     pub(crate) async fn selected(
-        point: &OpenedPoint,
+        backup: &OpenedBackup,
         options: &KubeOptions,
-    ) -> Result<Vec<Self>, PointError> {
-        let (items, mut all) = (&point.manifest().items, Vec::new());
+    ) -> Result<Vec<Self>, BackupReadError> {
+        let (items, mut all) = (&backup.manifest().items, Vec::new());
         for (index, item) in items.iter().enumerate().filter(|(_, of)| of.key.path == VERIFIED_ITEM)
         {
             let root = items.iter().find(|root| root.key.source == item.key.source);
@@ -57,7 +57,7 @@ impl VerifiedStoreSecret {
                 namespace: Some(namespace.to_owned()),
                 name: NEUVECTOR_STORE_SECRET.to_owned(),
             };
-            let sources = KubernetesTarget::sources_in(point, uid).await?;
+            let sources = KubernetesTarget::sources_in(backup, uid).await?;
             for (cluster_item, of) in items.iter().enumerate() {
                 if of.key.path != CLUSTER_ITEM || !sources.contains(&of.key.source) {
                     continue;
@@ -68,7 +68,8 @@ impl VerifiedStoreSecret {
                     && options.choice.selection().chooses(&object.key.path)
                     && options.choice.matches_name(&object)
                 {
-                    let bytes = contents(point, &[index]).await?.remove(&index).unwrap_or_default();
+                    let bytes =
+                        contents(backup, &[index]).await?.remove(&index).unwrap_or_default();
                     all.push(Self { cluster_item, name: name.clone(), bytes });
                 }
             }
@@ -88,11 +89,11 @@ impl VerifiedStoreSecret {
     /// Returns whether it did.
     pub(crate) fn correct(
         &self,
-        point: &OpenedPoint,
+        backup: &OpenedBackup,
         (index, name): (usize, &ObjectName),
         bytes: &mut Zeroizing<Vec<u8>>,
     ) -> bool {
-        let source = |index: usize| &point.manifest().items[index].key.source;
+        let source = |index: usize| &backup.manifest().items[index].key.source;
         if *name != self.name || source(index) != source(self.cluster_item) {
             return false;
         }

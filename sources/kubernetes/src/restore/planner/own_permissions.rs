@@ -4,7 +4,7 @@
 use std::collections::HashSet;
 
 use ::kube::api::{PostParams, Request};
-use point::restore::RestoreAction;
+use backup::restore::RestoreAction;
 use serde_json::{Value, json};
 
 use crate::api::kinds::ServedKinds;

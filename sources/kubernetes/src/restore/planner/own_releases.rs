@@ -6,10 +6,10 @@
 
 use std::collections::HashSet;
 
+use backup::opened::{BackupReadError, OpenedBackup};
+use backup::restore::{AgentInstaller, AgentRelease, AgentTarget, MissingAgent, contents};
+use backup::text::escape::plain;
 use bundle::ItemKind;
-use point::opened::{OpenedPoint, PointError};
-use point::restore::{AgentInstaller, AgentRelease, AgentTarget, MissingAgent, contents};
-use point::text::escape::plain;
 use proto_types::{Code, count};
 use serde_json::Value;
 
@@ -130,17 +130,20 @@ impl OwnRelease {
 
     /// Returns whether this is the agent that made the backup. The agent itself records the location
     /// of its key, so a workload that only resembles an agent never qualifies.
-    fn is_author_of(&self, point: &OpenedPoint) -> bool {
+    fn is_author_of(&self, backup: &OpenedBackup) -> bool {
         self.chart == AGENT_CHART
-            && key_secret_name(point).is_some_and(|secret| self.generates(&secret))
+            && key_secret_name(backup).is_some_and(|secret| self.generates(&secret))
     }
 
-    async fn to_agent_release(&self, point: &OpenedPoint) -> Result<AgentRelease, PointError> {
-        let records = objects_of(point).filter_map(|(at, name)| Some((self.revision(&name)?, at)));
+    async fn to_agent_release(
+        &self,
+        backup: &OpenedBackup,
+    ) -> Result<AgentRelease, BackupReadError> {
+        let records = objects_of(backup).filter_map(|(at, name)| Some((self.revision(&name)?, at)));
         let mut records: Vec<(u64, usize)> = records.collect();
         records.sort_unstable();
         let places: Vec<usize> = records.into_iter().map(|(_, place)| place).collect();
-        let contents = contents(point, &places).await?;
+        let contents = contents(backup, &places).await?;
         let decode =
             |place: &usize| HelmRecord::decode(&serde_json::from_slice(contents.get(place)?).ok()?);
         let records = places.iter().filter_map(decode).filter(|it| it.chart_name() == self.chart);
@@ -198,24 +201,24 @@ impl OwnRelease {
     }
 }
 
-fn objects_of(point: &OpenedPoint) -> impl Iterator<Item = (usize, ObjectName)> {
-    let items = point.manifest().items.iter().enumerate();
+fn objects_of(backup: &OpenedBackup) -> impl Iterator<Item = (usize, ObjectName)> {
+    let items = backup.manifest().items.iter().enumerate();
     let objects = items.filter(|(_, item)| item.kind == ItemKind::Object);
     objects.filter_map(|(place, item)| Some((place, ObjectName::parse(&item.key.path)?)))
 }
 
 /// Returns the releases in a backup. Each chart has a ConfigMap with the name of its workload, so
 /// most workloads need not be read.
-async fn find(point: &OpenedPoint) -> Result<Vec<OwnRelease>, PointError> {
-    let config_maps = objects_of(point).filter(|(_, name)| name.kind.is("", "ConfigMap"));
+async fn find(backup: &OpenedBackup) -> Result<Vec<OwnRelease>, BackupReadError> {
+    let config_maps = objects_of(backup).filter(|(_, name)| name.kind.is("", "ConfigMap"));
     let config_maps: HashSet<_> = config_maps.map(|(_, it)| (it.namespace, it.name)).collect();
     let is_candidate = |(_, name): &(usize, ObjectName)| {
         OwnRelease::is_workload(&name.kind)
             && config_maps.contains(&(name.namespace.clone(), name.name.clone()))
     };
-    let candidates: Vec<(usize, ObjectName)> = objects_of(point).filter(is_candidate).collect();
+    let candidates: Vec<(usize, ObjectName)> = objects_of(backup).filter(is_candidate).collect();
     let places: Vec<usize> = candidates.iter().map(|(place, _)| *place).collect();
-    let contents = contents(point, &places).await?;
+    let contents = contents(backup, &places).await?;
     let release = |(place, name): (usize, ObjectName)| {
         OwnRelease::of(name, serde_json::from_slice(contents.get(&place)?).ok()?)
     };
@@ -224,9 +227,9 @@ async fn find(point: &OpenedPoint) -> Result<Vec<OwnRelease>, PointError> {
 
 /// Returns the installation of the agent that made a backup, if the backup contains it.
 #[proto::boxed]
-pub async fn agent_release(point: &OpenedPoint) -> Result<Option<AgentRelease>, PointError> {
-    match find(point).await?.iter().find(|release| release.is_author_of(point)) {
-        Some(release) => release.to_agent_release(point).await.map(Some),
+pub async fn agent_release(backup: &OpenedBackup) -> Result<Option<AgentRelease>, BackupReadError> {
+    match find(backup).await?.iter().find(|release| release.is_author_of(backup)) {
+        Some(release) => release.to_agent_release(backup).await.map(Some),
         None => Ok(None),
     }
 }
@@ -235,18 +238,18 @@ impl SkippedReleases {
     /// Marks the objects to skip, so that the planning of Helm histories ignores them.
     pub(crate) async fn mark(
         api: &KubeApi,
-        point: &OpenedPoint,
+        backup: &OpenedBackup,
         options: &KubeOptions,
         is_other_cluster: bool,
         objects: &mut [PlannedObject],
-    ) -> Result<Self, PointError> {
+    ) -> Result<Self, BackupReadError> {
         let (choice, mut skipped) = (&options.choice, Self::default());
         let is_explicit = !choice.include.is_empty()
             || choice.filter.as_ref().is_some_and(|filter| filter.is_explicit());
-        if is_explicit || point.is_safety_file() {
+        if is_explicit || backup.is_safety_file() {
             return Ok(skipped);
         }
-        let mut releases = match find(point).await {
+        let mut releases = match find(backup).await {
             // The user may have excluded the damaged object.
             Err(error) if matches!(error.code(), Code::Damaged | Code::BundleNotFound) => {
                 skipped.warnings.push(format!("cannot identify strongroom's own objects: {error}"));
@@ -256,17 +259,17 @@ impl SkippedReleases {
         };
         for release in releases.iter().filter(|_| choice.filter.is_none()) {
             if release.chart == COORDINATOR_CHART && release.is_missing(api).await {
-                skipped.notes = vec![release.recovery_note(&point.info().cluster_name)];
-            } else if release.is_author_of(point) && release.is_missing(api).await {
+                skipped.notes = vec![release.recovery_note(&backup.info().cluster_name)];
+            } else if release.is_author_of(backup) && release.is_missing(api).await {
                 // The current context may change before the agent is installed.
                 let context = api.context().map(str::to_owned);
                 let target = AgentTarget {
                     connection: KubeConnection { context, ..options.connection.clone() },
                     into_cluster: is_other_cluster.then(|| api.name().to_owned()),
                     // The user has trusted this signer with the content of the whole cluster.
-                    signer: (!point.is_signer_replaced()).then(|| point.signer().fingerprint()),
+                    signer: (!backup.is_signer_replaced()).then(|| backup.signer().fingerprint()),
                 };
-                let release = release.to_agent_release(point).await?;
+                let release = release.to_agent_release(backup).await?;
                 skipped.missing_agent = Some(MissingAgent { release, target });
             }
         }

@@ -2,8 +2,8 @@
 
 use std::collections::HashMap;
 
-use point::opened::OpenedPoint;
-use point::restore::contents;
+use backup::opened::OpenedBackup;
+use backup::restore::contents;
 use serde_json::Value;
 
 use crate::api::kinds::ServedKind;
@@ -27,7 +27,7 @@ impl PatchSchemas {
     pub(crate) async fn load(
         &mut self,
         api: &KubeApi,
-        point: &OpenedPoint,
+        backup: &OpenedBackup,
         source: &str,
         served: Option<&ServedKind>,
         resource: &str,
@@ -47,10 +47,10 @@ impl PatchSchemas {
         }
         if !self.definitions.contains_key(resource) {
             let path = format!("apiextensions.k8s.io/CustomResourceDefinition/{resource}");
-            let place = point.manifest().items.iter().position(|item| {
+            let place = backup.manifest().items.iter().position(|item| {
                 item.key.source.as_str() == source && item.key.path == path.as_bytes()
             });
-            let found = contents(point, place.as_slice()).await?;
+            let found = contents(backup, place.as_slice()).await?;
             let parsed =
                 found.values().find_map(|bytes| serde_json::from_slice::<Value>(bytes).ok());
             self.definitions.insert(resource.to_owned(), parsed.unwrap_or_default());

@@ -1,7 +1,7 @@
 //! Plans how a workload returns to the rollout state that it had in the backup.
 
-use point::opened::{OpenedPoint, PointError};
-use point::restore::contents;
+use backup::opened::{BackupReadError, OpenedBackup};
+use backup::restore::contents;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -20,12 +20,12 @@ pub(crate) const EXISTING_PODS_WARNING: &str = "its rollout is paused or partiti
 /// Returns the form in which the workload's controller must see it first, if there is one. Warns about
 /// pods that will not get the template that they had.
 pub(crate) async fn initial_form(
-    point: &OpenedPoint,
+    backup: &OpenedBackup,
     source: &str,
     name: &ObjectName,
     (object, status): (&Value, Option<&Value>),
     adapted: &mut ObjectAdaptation,
-) -> Result<Option<Value>, PointError> {
+) -> Result<Option<Value>, BackupReadError> {
     if name.kind.is("batch", "Job") && object["spec"]["suspend"] != true && status.is_none() {
         adapted
             .creation_warnings
@@ -39,7 +39,7 @@ pub(crate) async fn initial_form(
     if state == Some(INCOMPLETE)
         && rollout::partition(object) > 0
         && let Some(template) =
-            revision_template(point, source, name, &recorded["status"]["currentRevision"]).await?
+            revision_template(backup, source, name, &recorded["status"]["currentRevision"]).await?
     {
         adapted
             .creation_warnings
@@ -76,20 +76,20 @@ pub(crate) fn temporary_patch(object: &Value, initial: &Value) -> Option<Tempora
 }
 
 async fn revision_template(
-    point: &OpenedPoint,
+    backup: &OpenedBackup,
     source: &str,
     workload: &ObjectName,
     revision: &Value,
-) -> Result<Option<Value>, PointError> {
+) -> Result<Option<Value>, BackupReadError> {
     let (kind, name) =
         (KindName::new("apps", "ControllerRevision"), json_fields::text(revision).to_owned());
     let path = ObjectName { kind, name, namespace: workload.namespace.clone() }.path();
-    let index = point
+    let index = backup
         .manifest()
         .items
         .iter()
         .position(|item| item.key.source == source && item.key.path == path);
-    Ok(contents(point, index.as_slice()).await?.values().find_map(|bytes| {
+    Ok(contents(backup, index.as_slice()).await?.values().find_map(|bytes| {
         let mut template =
             serde_json::from_slice::<Value>(bytes).ok()?.pointer_mut("/data/spec/template")?.take();
         json_fields::remove(&mut template, "/$patch");

@@ -3,9 +3,9 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use backup::opened::OpenedBackup;
+use backup::restore::{RestoreAction, contents};
 use bundle::{BlobLocation, Item, ItemKind, Piece};
-use point::opened::OpenedPoint;
-use point::restore::{RestoreAction, contents};
 use serde_json::Value;
 
 use super::adapt::ObjectAdapter;
@@ -26,7 +26,7 @@ use crate::restore::{KubeOptions, KubeRestoreError};
 /// Fills the plan with the chosen objects and their dependencies, sorted by name.
 pub(super) async fn load(
     plan: &mut KubePlan,
-    point: &OpenedPoint,
+    backup: &OpenedBackup,
     options: &KubeOptions,
     (chosen, verified): (Vec<SelectedObject>, &[VerifiedStoreSecret]),
     identity: &ClusterIdentity,
@@ -34,21 +34,21 @@ pub(super) async fn load(
     // For an unidentified cluster, assume the case in which each step changes less.
     let is_other = !identity.is_same;
     let moves = NamespaceMapper::find(&plan.api, &options.namespaces, identity.is_other).await?;
-    let mut adapter = ObjectAdapter::new(point, options, &plan.api, &plan.kinds, &moves).await?;
-    let mut objects = read(point, options, chosen, verified, &mut adapter, is_other).await?;
+    let mut adapter = ObjectAdapter::new(backup, options, &plan.api, &plan.kinds, &moves).await?;
+    let mut objects = read(backup, options, chosen, verified, &mut adapter, is_other).await?;
     if objects.iter().all(|object| object.for_others) {
         return Err(KubeRestoreError::NothingMatches);
     }
-    moves.check(point, &objects)?;
+    moves.check(backup, &objects)?;
     let (claims, omitted) =
-        ReleaseCompanions::of(options, &plan.kinds, &objects).select(point, options, &objects);
-    objects.extend(read(point, options, claims, &[], &mut adapter, is_other).await?);
-    let volumes = volumes::required_volumes(point, options, &objects);
-    objects.extend(read(point, options, volumes, &[], &mut adapter, is_other).await?);
-    let of_snapshots = volume_snapshots::required_contents(point, options, &objects).await?;
-    objects.extend(read(point, options, of_snapshots, &[], &mut adapter, is_other).await?);
-    let needed = dependencies::cluster_dependencies(point, options, &objects);
-    objects.extend(read(point, options, needed, &[], &mut adapter, is_other).await?);
+        ReleaseCompanions::of(options, &plan.kinds, &objects).select(backup, options, &objects);
+    objects.extend(read(backup, options, claims, &[], &mut adapter, is_other).await?);
+    let volumes = volumes::required_volumes(backup, options, &objects);
+    objects.extend(read(backup, options, volumes, &[], &mut adapter, is_other).await?);
+    let of_snapshots = volume_snapshots::required_contents(backup, options, &objects).await?;
+    objects.extend(read(backup, options, of_snapshots, &[], &mut adapter, is_other).await?);
+    let needed = dependencies::cluster_dependencies(backup, options, &objects);
+    objects.extend(read(backup, options, needed, &[], &mut adapter, is_other).await?);
     objects.sort_by(|a, b| (&a.name, a.for_others).cmp(&(&b.name, b.for_others)));
     objects.dedup_by(|later, first| later.for_others && later.name == first.name);
     if let Some(pair) = objects.windows(2).find(|pair| pair[0].name == pair[1].name) {
@@ -62,14 +62,14 @@ pub(super) async fn load(
 /// Returns the backup's objects that are not among `objects`. The list is empty if objects were
 /// selected by name.
 pub(super) fn unselected_objects(
-    point: &OpenedPoint,
+    backup: &OpenedBackup,
     options: &KubeOptions,
     objects: &[PlannedObject],
 ) -> Vec<ObjectName> {
     if options.choice.selects_everything() || !options.choice.include.is_empty() {
         return Vec::new();
     }
-    let items = point.manifest().items.iter().filter(|item| item.kind == ItemKind::Object);
+    let items = backup.manifest().items.iter().filter(|item| item.kind == ItemKind::Object);
     let of_source = |item: &&Item| options.choice.matches_source(item);
     let items = items.filter(of_source).filter(|item| !is_omitted_path(&item.key.path));
     let names = items.filter_map(|item| ObjectName::parse(&item.key.path));
@@ -80,13 +80,13 @@ pub(super) fn unselected_objects(
 
 /// Returns the selected items, their namespaces and the CRDs of their API groups.
 pub(super) fn select_objects(
-    point: &OpenedPoint,
+    backup: &OpenedBackup,
     options: &KubeOptions,
     verified: &[VerifiedStoreSecret],
 ) -> Result<Vec<SelectedObject>, KubeRestoreError> {
     let selection = options.choice.selection();
     let (mut chosen, mut namespaces, mut definitions) = (Vec::new(), Vec::new(), Vec::new());
-    for (index, item) in point.manifest().items.iter().enumerate() {
+    for (index, item) in backup.manifest().items.iter().enumerate() {
         let of_source = options.choice.matches_source(item);
         if item.kind != ItemKind::Object || !of_source {
             continue;
@@ -120,7 +120,7 @@ pub(super) fn select_objects(
 
 /// Decrypts the selected objects and converts them to their form in the target.
 async fn read(
-    point: &OpenedPoint,
+    backup: &OpenedBackup,
     options: &KubeOptions,
     chosen: Vec<SelectedObject>,
     verified: &[VerifiedStoreSecret],
@@ -128,12 +128,12 @@ async fn read(
     is_other: bool,
 ) -> Result<Vec<PlannedObject>, KubeRestoreError> {
     let places: Vec<usize> = chosen.iter().map(|chosen| chosen.place).collect();
-    let mut contents = contents(point, &places).await?;
+    let mut contents = contents(backup, &places).await?;
     let mut objects = Vec::with_capacity(chosen.len());
     for SelectedObject { place: index, name, mut for_others } in chosen {
         let mut bytes = contents.remove(&index).unwrap_or_default();
         let is_corrected =
-            verified.iter().any(|secret| secret.correct(point, (index, &name), &mut bytes));
+            verified.iter().any(|secret| secret.correct(backup, (index, &name), &mut bytes));
         let mut value: Value =
             serde_json::from_slice(&bytes).map_err(|_| KubeRestoreError::NotAnObject { index })?;
         if !for_others && !options.choice.matches_content(&bytes) {
@@ -162,7 +162,7 @@ async fn read(
         let was_ending = terminating::deletion_timestamp(&value).is_some();
         normalize::normalize(&name.kind, &mut value, false);
         let original = name;
-        let source = &point.manifest().items[index].key.source;
+        let source = &backup.manifest().items[index].key.source;
         let (adapted, name, left_behind) =
             adapter.adapt(source, &original, &mut value, &mut status).await?;
         let status =
@@ -182,7 +182,7 @@ async fn read(
         if copied_from.is_some() {
             assigned_fields::clear_assigned(&name.kind, &mut value);
         }
-        let content = &point.manifest().items[index].content;
+        let content = &backup.manifest().items[index].content;
         objects.push(PlannedObject {
             path: name.to_string(),
             action: RestoreAction::Create,

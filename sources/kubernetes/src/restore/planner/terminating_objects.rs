@@ -3,9 +3,9 @@
 
 use std::collections::{HashMap, HashSet};
 
+use backup::opened::OpenedBackup;
+use backup::restore::{RestoreAction, RestoreError, TerminatingItem, contents};
 use bundle::ItemKind;
-use point::opened::OpenedPoint;
-use point::restore::{RestoreAction, RestoreError, TerminatingItem, contents};
 use proto_types::LogTime;
 use serde_json::Value;
 
@@ -60,11 +60,11 @@ impl KubePlan {
 /// by cascade.
 #[proto::boxed]
 pub async fn terminating_items(
-    point: &OpenedPoint,
+    backup: &OpenedBackup,
     selected: &[usize],
 ) -> Result<Vec<TerminatingItem>, RestoreError> {
     let selected: HashSet<usize> = selected.iter().copied().collect();
-    let items = point.manifest().items.iter().enumerate();
+    let items = backup.manifest().items.iter().enumerate();
     let mut names: Vec<(usize, ObjectName)> = items
         .filter(|(_, item)| item.kind == ItemKind::Object)
         .filter_map(|(index, item)| Some((index, ObjectName::parse(&item.key.path)?)))
@@ -78,7 +78,7 @@ pub async fn terminating_items(
         selected.contains(index) || namespaces.contains(name) || name.kind.is_crd() && defines_group
     });
     let indexes: Vec<usize> = names.iter().map(|(index, _)| *index).collect();
-    let mut contents = contents(point, &indexes).await?;
+    let mut contents = contents(backup, &indexes).await?;
     let (mut owners, mut ending) = (Vec::new(), Vec::new());
     for (index, name) in &names {
         let bytes = contents.remove(index).unwrap_or_default();
@@ -97,7 +97,7 @@ pub async fn terminating_items(
         .filter_map(|it| Some((it.name, start_of(it.ending.as_ref()?)?)))
         .collect();
     // Any other cascade started with one of these deletions, so the latest is an upper bound.
-    let latest = started.values().max().copied().unwrap_or(point.info().taken_ms);
+    let latest = started.values().max().copied().unwrap_or(backup.info().taken_ms);
     let mut found = Vec::new();
     for ((index, object), reason) in
         indexes.iter().zip(&candidates).zip(terminating::reasons(&candidates))

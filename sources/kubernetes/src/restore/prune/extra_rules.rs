@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, HashSet};
 
+use backup::label_selector::LabelSelector;
+use backup::restore::RestoreItemSelection;
 use bundle::Item;
-use point::label_selector::LabelSelector;
-use point::restore::RestoreItemSelection;
 use serde_json::{Value, json};
 
 use crate::api::kinds::ServedKind;
@@ -110,7 +110,7 @@ impl BackupScope<'_> {
         object: &Value,
     ) -> bool {
         let item = self.item(original);
-        let qualified = point::restore::qualified_path(&item, true);
+        let qualified = backup::restore::qualified_path(&item, true);
         let content = || {
             let mut metadata = object["metadata"].clone();
             if metadata["annotations"][RELEASE_NAMESPACE] == metadata["namespace"] {

@@ -3,9 +3,9 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use backup::patterns::Patterns;
+use backup::restore::RestoreItemSelection;
 use bundle::ItemKind;
-use point::patterns::Patterns;
-use point::restore::RestoreItemSelection;
 use serde_json::{Value, json};
 
 use super::extra_rules::{BackupScope, ExtraScope, ExtraVerdict, ExtraVerdicts, SourceScope};
@@ -82,7 +82,7 @@ impl Case {
             catalog.set_selection(selection.clone());
         }
         let catalog = KindCatalog::decode(&catalog.encode());
-        let item = point::testing::item("k", "core/Namespace/shop", ItemKind::Object, 1);
+        let item = backup::testing::item("k", "core/Namespace/shop", ItemKind::Object, 1);
         let source = SourceScope::new(item, catalog, BACKUP_MS, self.is_complete);
         let origin = BackupScope { namespace: "shop".to_owned(), source: &source };
         let scope = ExtraScope {

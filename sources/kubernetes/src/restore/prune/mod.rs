@@ -7,9 +7,9 @@ mod extra_rules_tests;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-use bundle::{Item, ItemKind, ProofState};
-use point::opened::OpenedPoint;
-use point::restore::{ExtraItem, OmissionReason, RestoreAction};
+use backup::opened::OpenedBackup;
+use backup::restore::{ExtraItem, OmissionReason, RestoreAction};
+use bundle::{Completeness, Item, ItemKind};
 use serde_json::Value;
 
 use self::extra_rules::{
@@ -45,17 +45,17 @@ pub enum ExtraObjectPolicy {
 /// Adds the deletions and warnings to the plan. Returns the objects that are kept.
 pub(super) async fn plan_extras(
     plan: &mut KubePlan,
-    point: &OpenedPoint,
+    backup: &OpenedBackup,
     options: &KubeOptions,
     policy: ExtraObjectPolicy,
 ) -> Vec<ExtraItem> {
     let prunes = policy == ExtraObjectPolicy::Prune;
     // A safety file lacks almost every object.
-    if policy == ExtraObjectPolicy::Ignore || point.is_safety_file() && !prunes {
+    if policy == ExtraObjectPolicy::Ignore || backup.is_safety_file() && !prunes {
         return Vec::new();
     }
-    let sources = source_scopes(point, options);
-    let scope = extra_scope(plan, point, options, &sources);
+    let sources = source_scopes(backup, options);
+    let scope = extra_scope(plan, backup, options, &sources);
     if scope.namespaces.is_empty() {
         return Vec::new();
     }
@@ -118,25 +118,26 @@ pub(super) async fn plan_extras(
 
 /// Returns the selected Kubernetes sources by name.
 fn source_scopes<'p>(
-    point: &'p OpenedPoint,
+    backup: &'p OpenedBackup,
     options: &KubeOptions,
 ) -> BTreeMap<&'p str, SourceScope> {
-    let manifest = point.manifest();
-    let time = i64::try_from(point.info().committed_ms.as_millis()).unwrap_or(i64::MAX);
+    let manifest = backup.manifest();
+    let time = i64::try_from(backup.info().committed_ms.as_millis()).unwrap_or(i64::MAX);
     let mut sources = BTreeMap::new();
     let objects = manifest.items.iter().filter(|item| item.kind == ItemKind::Object);
     for item in objects.filter(|item| options.choice.matches_source(item)) {
         let name = item.key.source.as_str();
         sources.entry(name).or_insert_with(|| {
             let catalog = manifest.metadata.get(name).map(|it| KindCatalog::decode(it));
-            let mut proofs = manifest.proofs.iter();
-            let is_complete = proofs.any(|it| it.source == name && it.state == ProofState::Proved);
+            let mut source_statuses = manifest.source_statuses.iter();
+            let is_complete =
+                source_statuses.any(|it| it.source == name && it.state == Completeness::Complete);
             let mut source =
                 SourceScope::new(item.clone(), catalog.unwrap_or_default(), time, is_complete);
-            if point.is_safety_file() {
+            if backup.is_safety_file() {
                 source.list_only =
                     Some("a safety file holds only the objects that a restore changed");
-            } else if !point.lost().is_empty() {
+            } else if !backup.lost().is_empty() {
                 source.list_only = Some("the export is damaged");
             }
             source
@@ -153,11 +154,11 @@ fn namespace_of(name: &ObjectName) -> Option<&String> {
 /// Determines the existing namespaces that the restore covers, and their objects in the backup.
 fn extra_scope<'a>(
     plan: &KubePlan,
-    point: &OpenedPoint,
+    backup: &OpenedBackup,
     options: &'a KubeOptions,
     sources: &'a BTreeMap<&str, SourceScope>,
 ) -> ExtraScope<'a> {
-    let (choice, items) = (&options.choice, &point.manifest().items);
+    let (choice, items) = (&options.choice, &backup.manifest().items);
     let objects = items.iter().filter(|item| item.kind == ItemKind::Object);
     let objects: Vec<(&str, ObjectName)> = objects
         .filter_map(|item| Some((item.key.source.as_str(), ObjectName::parse(&item.key.path)?)))
@@ -196,7 +197,7 @@ fn extra_scope<'a>(
         .filter(|item| clusters.iter().any(|other| is_selected(other) && other.same_content(item)));
     let of_cluster: HashSet<&str> =
         of_cluster.map(|item| item.key.source.as_str()).chain(sources.keys().copied()).collect();
-    let omitted = point.lost().iter().chain(point.withheld());
+    let omitted = backup.lost().iter().chain(backup.withheld());
     let omitted = omitted.filter_map(|path| ObjectName::parse(path.as_bytes()));
     let names = objects.iter().filter(|(source, _)| of_cluster.contains(source));
     let origins: HashSet<&String> = namespaces.values().flatten().map(|it| &it.namespace).collect();

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use point::restore::{ConflictPolicy, RestoreAction};
+use backup::restore::{ConflictPolicy, RestoreAction};
 use serde_json::Value;
 
 use crate::objects::catalog::KindCatalog;

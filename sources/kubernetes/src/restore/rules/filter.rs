@@ -1,8 +1,8 @@
 //! Selects Kubernetes objects by kind, namespace and labels.
 
+use backup::label_selector::LabelSelector;
+use backup::restore::RestoreFilter;
 use bundle::{Item, ItemKind};
-use point::label_selector::LabelSelector;
-use point::restore::RestoreFilter;
 use serde_json::Value;
 
 use super::decide::matches_filters;
@@ -113,16 +113,16 @@ pub(crate) fn matches_labels(selector: &LabelSelector, object: &Value) -> bool {
 mod tests {
     use std::sync::Arc;
 
-    use point::patterns::Patterns;
-    use point::restore::RestoreItemSelection;
-    use point::testing::point;
+    use backup::patterns::Patterns;
+    use backup::restore::RestoreItemSelection;
+    use backup::testing::backup;
 
     use super::*;
 
     #[test]
     fn what_matches_nothing_is_reported_by_flag() {
         let paths = ["core/ConfigMap/shop/app", "core/Secret/lab/db"];
-        let point = point(&paths.map(|path| ("kubernetes", path, ItemKind::Object)));
+        let backup = backup(&paths.map(|path| ("kubernetes", path, ItemKind::Object)));
         let unmatched =
             |kinds: &[&str], namespaces: &[&str], include: &[&str], exclude: &[&str]| {
                 let owned = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect();
@@ -136,8 +136,8 @@ mod tests {
                         .then(|| Arc::new(filter) as Arc<dyn RestoreFilter>),
                 };
                 choice.unmatched_flags_among(
-                    point.items.iter().filter(|item| choice.matches_name(item)).collect(),
-                    &point,
+                    backup.items.iter().filter(|item| choice.matches_name(item)).collect(),
+                    &backup,
                 )
             };
         let unmet = |kinds: &[&str], namespaces: &[&str], include: &[&str]| {

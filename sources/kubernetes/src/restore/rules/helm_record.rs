@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 
+use backup::items::secret_objects::HELM_RECORD_PREFIX as NAME_PREFIX;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
-use point::items::secret_objects::HELM_RECORD_PREFIX as NAME_PREFIX;
 use serde_json::Value;
 use zeroize::Zeroizing;
 

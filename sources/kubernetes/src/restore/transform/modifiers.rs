@@ -1,8 +1,8 @@
 //! Parses and applies rules in Velero's resource modifier format.
 
+use backup::label_selector::LabelSelector;
 use globset::{GlobBuilder, GlobMatcher};
 use json_patch::PatchOperation;
-use point::label_selector::LabelSelector;
 use regex::Regex;
 use serde::Deserialize;
 use serde_json::{Value, json};

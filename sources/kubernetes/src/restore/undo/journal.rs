@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use backup::opened::OpenedBackup;
+use backup::restore::{JournalRecord, RestoreAction, RestoreError, contents};
 use bundle::ItemKind;
-use point::opened::OpenedPoint;
-use point::restore::{JournalRecord, RestoreAction, RestoreError, contents};
 use proto_types::Code;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -134,7 +134,7 @@ fn add_written(
 pub(crate) type ObjectForms = BTreeMap<String, Vec<Zeroizing<Vec<u8>>>>;
 
 /// Reads the written forms from a journal's files.
-pub(crate) async fn read_written(files: &[&OpenedPoint]) -> Result<ObjectForms, RestoreError> {
+pub(crate) async fn read_written(files: &[&OpenedBackup]) -> Result<ObjectForms, RestoreError> {
     let object_path = |path: &[u8]| {
         let (_, path) = str::from_utf8(path).ok()?.strip_prefix(WRITTEN_PREFIX)?.split_once('/')?;
         String::from_utf8(hex::decode(path).ok()?).ok()

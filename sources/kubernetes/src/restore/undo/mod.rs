@@ -6,12 +6,12 @@ pub(crate) mod safety;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
-use futures::{StreamExt, TryStreamExt, stream};
-use point::patterns::Patterns;
-use point::restore::{
+use backup::patterns::Patterns;
+use backup::restore::{
     ConflictPolicy, JournalRecord, RestoreAction, RestoreError, RestoreItemSelection,
     RestoreOptions, RestoreUndo, TargetUndo, UndoAction, UndoInputs, UndoItem, UndoItemState,
 };
+use futures::{StreamExt, TryStreamExt, stream};
 use serde_json::Value;
 
 use self::journal::{ClusterChanges, ObjectChange, ObjectForms};
@@ -85,9 +85,9 @@ pub async fn plan_undo<'p>(
         let item = items.get_mut(&name).filter(|item| item.action == UndoAction::Delete);
         item.into_iter().for_each(|item| item.keep(&reason));
     }
-    let (point, kept_extras) = (inputs.record, Vec::new());
+    let (backup, kept_extras) = (inputs.record, Vec::new());
     let restore =
-        KubernetesRestore { point, plan, kept_extras, options, wait: None, applied: None };
+        KubernetesRestore { backup, plan, kept_extras, options, wait: None, applied: None };
     Ok(Box::new(RestoreUndo::of(Box::new(restore), items.into_values().collect()).await?))
 }
 

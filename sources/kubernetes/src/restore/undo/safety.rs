@@ -7,10 +7,10 @@
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 
+use backup::opened::OpenedBackup;
+use backup::restore::{JournalRecord, RestoreError, SafetyFile};
+use backup::source::StorageClass;
 use bundle::{BlobId, ItemKind, Piece};
-use point::opened::OpenedPoint;
-use point::restore::{JournalRecord, RestoreError, SafetyFile};
-use point::source::StorageClass;
 use serde_json::json;
 
 use crate::CLUSTER_ITEM;
@@ -33,23 +33,23 @@ pub(crate) fn objects_to_save(
 
 /// Returns whether a backup contains the current state of every object about to be overwritten or
 /// deleted.
-pub(crate) fn contains_overwritten(point: &OpenedPoint, plan: &KubePlan) -> bool {
-    let existing = PointObjects::of(point, None);
+pub(crate) fn contains_overwritten(backup: &OpenedBackup, plan: &KubePlan) -> bool {
+    let existing = BackupObjects::of(backup, None);
     objects_to_save(plan).all(|(name, live, _)| existing.contains(name, live))
 }
 
 /// An index of a backup's objects by path and content.
-pub(crate) struct PointObjects<'a> {
-    point: &'a OpenedPoint,
+pub(crate) struct BackupObjects<'a> {
+    backup: &'a OpenedBackup,
     contents: HashSet<(&'a [u8], BlobId)>,
     places: HashSet<&'a [u8]>,
 }
 
-impl<'a> PointObjects<'a> {
+impl<'a> BackupObjects<'a> {
     /// Indexes one source, or all sources if `source` is `None`.
-    pub(crate) fn of(point: &'a OpenedPoint, source: Option<&str>) -> Self {
-        let mut objects = Self { point, contents: HashSet::new(), places: HashSet::new() };
-        for item in &point.manifest().items {
+    pub(crate) fn of(backup: &'a OpenedBackup, source: Option<&str>) -> Self {
+        let mut objects = Self { backup, contents: HashSet::new(), places: HashSet::new() };
+        for item in &backup.manifest().items {
             if source.is_some_and(|source| source != item.key.source) {
                 continue;
             }
@@ -69,7 +69,7 @@ impl<'a> PointObjects<'a> {
     }
 
     fn contains(&self, name: &ObjectName, live: &LiveObject) -> bool {
-        let id = self.point.keyring().blob_id(live.backup_form());
+        let id = self.backup.keyring().blob_id(live.backup_form());
         self.contents.contains(&(name.path().as_slice(), id))
     }
 
@@ -101,10 +101,10 @@ pub(crate) fn safety_record<'a>(
 
 /// Writes the objects to a safety file in `directory` and returns its path.
 pub(crate) async fn create_safety_file(
-    point: &OpenedPoint,
+    backup: &OpenedBackup,
     plan: &KubePlan,
     directory: &Path,
 ) -> Result<PathBuf, RestoreError> {
     let record = safety_record(plan.cluster_uid.as_deref(), objects_to_save(plan));
-    SafetyFile::of_record(point, directory, "kubernetes", record).await
+    SafetyFile::of_record(backup, directory, "kubernetes", record).await
 }

@@ -6,9 +6,9 @@ mod readiness;
 use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 
+use backup::progress::{Phase, Progress, ProgressEvent, ReadinessState, ReadinessUpdate};
+use backup::restore::{ItemReadiness, ReadinessReport};
 use futures::{StreamExt, stream};
-use point::progress::{Phase, Progress, ProgressEvent, ReadinessState, ReadinessUpdate};
-use point::restore::{ItemReadiness, ReadinessReport};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -276,7 +276,7 @@ fn is_settled(objects: &[AwaitedObject<'_>]) -> bool {
 /// Summarizes readiness for the report, one line each.
 pub fn readiness_summary(report: &ReadinessReport) -> Vec<String> {
     let line = |label: &str, item: &ItemReadiness| {
-        point::text::escape::plain(&format!("  {label:<11} {} ({})", item.path, item.reason))
+        backup::text::escape::plain(&format!("  {label:<11} {} ({})", item.path, item.reason))
     };
     let unknown = report.unknown.iter().map(|it| line("unknown", it));
     let mut lines: Vec<String> =

@@ -1,8 +1,8 @@
 //! The steps of a full restore that restore custom resources and verify the policy that NeuVector
 //! derives from them.
 
+use backup::restore::{ItemOutcome, RestoreAction, RestoreError, RestoreRun, TargetReport};
 use neuvector_format::{ExportPair, ResourcePolicyDifference, endpoint};
-use point::restore::{ItemOutcome, RestoreAction, RestoreError, RestoreRun, TargetReport};
 use proto_types::{Sequence, count};
 use source_http::ServerPlanEntry;
 use source_kubernetes::{AgentSecret, ApiFailure, SecretData, SecretLocation};
@@ -65,7 +65,7 @@ impl RestoreProgress {
 
 impl FullNeuVectorRestore<'_> {
     fn progress(&self) -> RestoreProgress {
-        RestoreProgress::new(&self.connection, &self.input.point.info().cluster_name)
+        RestoreProgress::new(&self.connection, &self.input.opened.info().cluster_name)
     }
 
     /// Returns whether the plan needs an import to reset policy that custom resources manage.
@@ -78,8 +78,8 @@ impl FullNeuVectorRestore<'_> {
         &self,
         run: &RestoreRun<'_>,
     ) -> Result<TargetReport, RestoreError> {
-        let (mut report, point) = (TargetReport::default(), self.input.point);
-        self.resources(point, ResourcePhase::Namespace).restore(run, &mut report).await?;
+        let (mut report, opened) = (TargetReport::default(), self.input.opened);
+        self.resources(opened, ResourcePhase::Namespace).restore(run, &mut report).await?;
         if let Some(later) = &self.later
             && !self.progress().record(Some(later.info().sequence)).await?
         {
@@ -88,7 +88,7 @@ impl FullNeuVectorRestore<'_> {
                  the RBAC permissions with `strongroom agent rbac --restore`"
             ));
         }
-        self.resources(point, ResourcePhase::Before).restore(run, &mut report).await?;
+        self.resources(opened, ResourcePhase::Before).restore(run, &mut report).await?;
         Ok(report)
     }
 
@@ -98,7 +98,7 @@ impl FullNeuVectorRestore<'_> {
         run: &RestoreRun<'_>,
         report: &mut TargetReport,
     ) -> Result<(), RestoreError> {
-        self.resources(self.input.point, ResourcePhase::After).restore(run, report).await?;
+        self.resources(self.input.opened, ResourcePhase::After).restore(run, report).await?;
         let before = report.items.len();
         if let Some(later) = &self.later {
             self.resources(later, ResourcePhase::Later).restore(run, report).await?;
@@ -143,7 +143,7 @@ impl FullNeuVectorRestore<'_> {
             differences = self.resource_differences().await?;
         }
         let is_resource = resources::wanted_later();
-        let has_resources = self.input.point.manifest().items.iter().any(|item| is_resource(item));
+        let has_resources = self.input.opened.manifest().items.iter().any(|item| is_resource(item));
         let mut kept = Vec::new();
         for ResourcePolicyDifference { key, fields, is_weaker, .. } in differences {
             let (outcome, cause) = match (is_weaker, has_resources) {

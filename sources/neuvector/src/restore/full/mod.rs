@@ -7,14 +7,14 @@ mod plan;
 
 use std::sync::Arc;
 
-use neuvector_format::{EncryptedField, Export, ExportPair, KeyComparison, OF_RESOURCE, endpoint};
-use point::history::HistoryItemFilter;
-use point::opened::OpenedPoint;
-use point::restore::{
+use backup::history::HistoryItemFilter;
+use backup::opened::OpenedBackup;
+use backup::restore::{
     ConflictPolicy, ItemDifference, ItemOutcome, ItemReport, PlannedItemView, RestoreAction,
     RestoreError, RestoreRun, RestoreStep, ReviewedState, SafetyCopy, TargetReport, TargetRestore,
     WriteResult,
 };
+use neuvector_format::{EncryptedField, Export, ExportPair, KeyComparison, OF_RESOURCE, endpoint};
 use proto_types::{Code, Sequence, count};
 use source_http::{ServerPlanEntry, refusal};
 
@@ -56,18 +56,18 @@ pub(in super::super) struct FullNeuVectorRestore<'p> {
     pending: Option<Sequence>,
     /// The policy for existing custom resources that differ.
     resource_policy: ConflictPolicy,
-    later: Option<Arc<OpenedPoint>>,
+    later: Option<Arc<OpenedBackup>>,
     report: TargetReport,
 }
 
 impl FullNeuVectorRestore<'_> {
     fn resources<'a>(
         &'a self,
-        point: &'a OpenedPoint,
+        opened: &'a OpenedBackup,
         turn: ResourcePhase,
     ) -> NeuVectorResources<'a> {
         NeuVectorResources {
-            point,
+            opened,
             connection: &self.connection,
             installation: &self.input.installation,
             turn,
@@ -347,14 +347,14 @@ impl TargetRestore for FullNeuVectorRestore<'_> {
         (is_wanted && !self.connection.target.leaves_newer).then(resources::wanted_later)
     }
 
-    fn chosen_later_point(&self) -> Option<Sequence> {
+    fn chosen_later_backup(&self) -> Option<Sequence> {
         self.pending
     }
 
-    fn add_from_later_point(&mut self, later: Arc<OpenedPoint>) -> RestoreStep<'_, ()> {
+    fn add_from_later_backup(&mut self, later: Arc<OpenedBackup>) -> RestoreStep<'_, ()> {
         Box::pin(async move {
             let mut lines = self.resources(&later, ResourcePhase::Later).lines().await?;
-            let [then, since] = [self.input.point, &later].map(|point| &point.manifest().items);
+            let [then, since] = [self.input.opened, &later].map(|opened| &opened.manifest().items);
             let is_as_then = |line: &ServerPlanEntry| {
                 let content = |items: &'_ [bundle::Item]| {
                     items
@@ -378,7 +378,7 @@ impl TargetRestore for FullNeuVectorRestore<'_> {
     fn reviewed_state(&self) -> RestoreStep<'_, ReviewedState> {
         Box::pin(async move {
             let mut state =
-                self.resources(self.input.point, ResourcePhase::Before).reviewed_state().await?;
+                self.resources(self.input.opened, ResourcePhase::Before).reviewed_state().await?;
             if let Some(later) = &self.later {
                 state.merge(self.resources(later, ResourcePhase::Later).reviewed_state().await?);
             }

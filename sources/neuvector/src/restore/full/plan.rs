@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use backup::restore::{ConflictPolicy, RestoreAction, RestoreError, TargetReport};
 use neuvector_format::{
     ApiKeyStatus, EncryptedField, Export, ExportPair, FieldDecryptError, ImportSideEffect,
     KeyComparison, endpoint, has_password,
 };
-use point::restore::{ConflictPolicy, RestoreAction, RestoreError, TargetReport};
 use proto_types::Code;
 use source_http::{ServerPlanEntry, refusal};
 use source_kubernetes::auto_restore::internal_state::RestoreAttempt;
@@ -94,11 +94,11 @@ pub(in super::super) async fn plan<'p>(
     let is_manual = connection.target.restorer == RestoreInitiator::Person;
     let pending = match is_manual && !connection.target.leaves_newer {
         true => {
-            RestoreProgress::new(&connection, &input.point.info().cluster_name).pending().await?
+            RestoreProgress::new(&connection, &input.opened.info().cluster_name).pending().await?
         }
         false => None,
     };
-    let pending = pending.filter(|later| *later > input.point.info().sequence);
+    let pending = pending.filter(|later| *later > input.opened.info().sequence);
     // Custom resources that survived the loss of the controllers' state are newer than the backup.
     let resource_policy = match input.request.on_conflict {
         _ if !is_manual || pending.is_some() => ConflictPolicy::Skip,
@@ -157,7 +157,7 @@ pub(in super::super) async fn plan<'p>(
         report,
     };
     for turn in [ResourcePhase::Namespace, ResourcePhase::Before, ResourcePhase::After] {
-        let mut lines = whole.resources(whole.input.point, turn).lines().await?;
+        let mut lines = whole.resources(whole.input.opened, turn).lines().await?;
         // The namespace is also a dependency of the objects in it.
         lines.retain(|line| whole.objects.iter().all(|known| known.path != line.path));
         whole.objects.extend(lines);
@@ -171,7 +171,7 @@ async fn require_complete_backup(
     input: &NeuVectorRestoreInput<'_>,
 ) -> Result<Vec<EncryptedField>, RestoreError> {
     let verdict = input.verdict(&input.backup.export).await;
-    let remedy = match input.point.info().is_server_file() {
+    let remedy = match input.opened.info().is_server_file() {
         true => "use another export, or restore part of this one with --include",
         false => {
             "choose a complete backup from `strongroom backup list`, or restore part of this one with \
@@ -214,7 +214,7 @@ fn check_access_after_import(
     connection: &NeuVectorConnection<'_>,
 ) -> Result<Option<String>, RestoreError> {
     let export = &input.backup.export;
-    let now = input.point.env().clock.now().as_millis() / 1000;
+    let now = input.opened.env().clock.now().as_millis() / 1000;
     let has_login = connection
         .target
         .login
@@ -277,13 +277,13 @@ pub(super) fn classify_controllers(
         && export_gaps.lacking.iter().all(|name| FIRST_START_DEFAULTS.contains(name));
     let is_empty = is_seen && made.peek().is_none() && is.is_empty();
     let side = ExportPair { wanted, found: &live };
-    let is_the_points = |key: &String| {
+    let is_from_backup = |key: &String| {
         wanted.pairs.contains_key(key)
             && side.compare_key(key, &mut input.opener.borrow_mut()) == KeyComparison::Equal
     };
     let may = match connection.target.restorer {
         RestoreInitiator::Person => true,
-        RestoreInitiator::Agent(RestoreAttempt::AfterWriting) => made.all(is_the_points),
+        RestoreInitiator::Agent(RestoreAttempt::AfterWriting) => made.all(is_from_backup),
         RestoreInitiator::Agent(RestoreAttempt::First | RestoreAttempt::Again) => is_empty,
     };
     drop(made);

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use point::restore::RestoreError;
+use backup::restore::RestoreError;
 use proto_types::Code;
 use serde::Deserialize;
 use source_http::{ServerClient, ServerError, Token, blocking, refusal, unusable_snapshot};

@@ -1,15 +1,15 @@
 //! Restores selected KV entries to a running Consul, with their flags, using check-and-set.
 
+use backup::restore::{
+    ItemDifference, ItemOutcome, ItemReport, JournalRecord, PlannedItemView, RestoreAction,
+    RestoreError, RestoreRun, RestoreStep, ReviewedState, SafetyCopy, SafetyFile, TargetReport,
+    TargetRestore, WriteLog, WriteResult,
+};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use futures::future::LocalBoxFuture;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use http::Method;
-use point::restore::{
-    ItemDifference, ItemOutcome, ItemReport, JournalRecord, PlannedItemView, RestoreAction,
-    RestoreError, RestoreRun, RestoreStep, ReviewedState, SafetyCopy, SafetyFile, TargetReport,
-    TargetRestore, WriteLog, WriteResult,
-};
 use proto_types::Code;
 use serde::{Deserialize, Serialize};
 use source_http::{
@@ -148,7 +148,7 @@ pub(super) async fn plan<'p>(
             format!("cannot restore {path} individually: only KV entries can be selected");
         let remedy = "omit --include to replace all of Consul's data, and preview that with --diff; or \
                       restore the backup into a spare Consul and copy the object from there";
-        return Err(refusal(Code::InvalidArgument, point::text::escape::plain(&message), remedy));
+        return Err(refusal(Code::InvalidArgument, backup::text::escape::plain(&message), remedy));
     }
     let live = identity::live_nodes(&consul).await?;
     identity::require_same_cluster(&consul, (&snapshot, catalog), &live).await?;

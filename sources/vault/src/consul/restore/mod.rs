@@ -6,12 +6,12 @@ mod keys;
 mod safety_checks;
 mod snapshot_restore;
 
-use bundle::Item;
-use point::opened::OpenedPoint;
-use point::restore::{
+use backup::opened::OpenedBackup;
+use backup::restore::{
     ConflictPolicy, RestoreError, RestoreOptions, RestoreStep, RestoreTarget, TargetFit,
     TargetRestore,
 };
+use bundle::Item;
 use proto_types::Code;
 use source_http::{
     BackedUpSource, KEYS, ServerClient, ServerEndpoint, SnapshotOrigin, TlsFiles, Token, blocking,
@@ -57,7 +57,7 @@ impl ConsulTarget {
     async fn reach(&self, source: &BackedUpSource<'_>) -> Result<ServerClient, RestoreError> {
         let known = &source.origin.consul;
         let endpoints = match &self.address {
-            None if source.point.info().is_server_file() && !source.point.is_safety_file() => {
+            None if source.backup.info().is_server_file() && !source.backup.is_safety_file() => {
                 let message = "the file does not record Consul's address";
                 let remedy = "pass --consul-address, or set CONSUL_HTTP_ADDR";
                 return Err(refusal(Code::InvalidArgument, message, remedy));
@@ -97,7 +97,7 @@ impl ConsulTarget {
         let has_backed_up_acls =
             backed_up.is_some() && identity::acl_created(&server).await? == backed_up;
         // A safety file has the tokens that its restore used with the server at its address.
-        let is_undo = source.point.is_safety_file()
+        let is_undo = source.backup.is_safety_file()
             && source.origin.consul.iter().any(|it| it.address == server.address());
         let may_send = self.token.is_none() && (has_backed_up_acls || is_undo);
         for candidate in backup_tokens.iter().filter(|_| may_send) {
@@ -143,11 +143,11 @@ impl RestoreTarget for ConsulTarget {
 
     fn plan<'a>(
         &'a self,
-        point: &'a OpenedPoint,
+        backup: &'a OpenedBackup,
         request: RestoreOptions,
     ) -> RestoreStep<'a, Box<dyn TargetRestore + 'a>> {
         Box::pin(async move {
-            let source = BackedUpSource::of(point, request, is_consul_origin)?;
+            let source = BackedUpSource::of(backup, request, is_consul_origin)?;
             let server = self.reach(&source).await?;
             if let Some(kept) = source.file(keys::KV_FILE).await? {
                 let consul = self.log_in(server, &source, None).await?;

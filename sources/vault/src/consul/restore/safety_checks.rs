@@ -1,6 +1,6 @@
 //! Refuses a Consul restore under a running Vault. Performs no I/O.
 
-use point::restore::RestoreError;
+use backup::restore::RestoreError;
 use proto_types::Code;
 use source_http::refusal;
 

@@ -5,11 +5,11 @@
 
 use std::collections::BTreeMap;
 
-use http::Method;
-use point::restore::{
+use backup::restore::{
     ExtraItem, ItemDifference, ItemOutcome, PlannedItemView, RestoreAction, RestoreError,
     RestoreRun, RestoreStep, ReviewedState, SafetyCopy, SafetyFile, TargetReport, TargetRestore,
 };
+use http::Method;
 use proto_types::Code;
 use source_http::{
     BackedUpSource, ServerError, ServerPlanEntry, SnapshotAttemptError, SnapshotRetryPolicy, Token,

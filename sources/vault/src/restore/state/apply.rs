@@ -3,9 +3,9 @@
 
 use std::time::{Duration, Instant};
 
+use backup::progress::Progress;
+use backup::restore::{RestoreAction, RestoreError};
 use http::Method;
-use point::progress::Progress;
-use point::restore::{RestoreAction, RestoreError};
 use proto_types::Code;
 use source_http::{ServerError, SnapshotAttemptError, SnapshotRetryPolicy, Token, refusal};
 

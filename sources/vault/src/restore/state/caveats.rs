@@ -1,8 +1,8 @@
 //! Warns of the side effects of a full Vault restore: damaged entries, revoked credentials that
 //! become valid again, and a Vault that no available token can access.
 
-use point::restore::{ItemOutcome, RestoreAction, RestoreError, TargetReport};
-use point::text::escape::plain;
+use backup::restore::{ItemOutcome, RestoreAction, RestoreError, TargetReport};
+use backup::text::escape::plain;
 use proto_types::{Code, count};
 use source_http::{ServerPlanEntry, Token, refusal};
 use vault_format::vault::{DamagedEntry, RevivedCredential};
@@ -48,7 +48,7 @@ impl FullVaultRestore<'_> {
 
     /// Returns whether the restored state accepts a token, if that is known.
     fn will_accept(&self, token: &str) -> Option<bool> {
-        let now = self.source.point.env().clock.now().as_millis() / 1000;
+        let now = self.source.backup.env().clock.now().as_millis() / 1000;
         Some(self.backup.opened.as_ref()?.catalog.tokens.accepts(token, now))
     }
 

@@ -15,7 +15,7 @@ mod report;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use point::restore::{
+use backup::restore::{
     ExtraItem, ItemDifference, PlannedItemView, RestoreAction, RestoreRun, RestoreStep,
     ReviewedState, SafetyCopy, SafetyFile, TargetReport, TargetRestore,
 };

@@ -1,8 +1,8 @@
 //! Plans a full Vault restore: inspects the nodes, chooses the actions, and checks preconditions
 //! before anything changes.
 
-use point::restore::{ConflictPolicy, RestoreAction, RestoreError};
-use point::text::escape;
+use backup::restore::{ConflictPolicy, RestoreAction, RestoreError};
+use backup::text::escape;
 use proto::input_file::InputLimit;
 use proto_types::{Code, Sha256};
 use source_http::{BackedUpSource, ServerError, ServerPlanEntry, refusal, unusable_snapshot};
@@ -47,10 +47,10 @@ pub(in super::super) async fn plan<'p>(
     let mut keys = KeyFile::new(
         &backup.outline.seal,
         shares,
-        &connection.of_point.keys(""),
-        connection.of_point.key_prefix.clone(),
+        &connection.backup_keys.keys(""),
+        connection.backup_keys.key_prefix.clone(),
     );
-    keys.namespace_keys_hex.clone_from(&connection.of_point.namespace_keys_hex);
+    keys.namespace_keys_hex.clone_from(&connection.backup_keys.namespace_keys_hex);
     keys.root_token =
         keys.root_token.take().or(vault.keys.root_token.as_ref().map(|token| token.to_string()));
     if keys.recovery_keys_hex.is_empty() && !backup.outline.seal.is_shamir() {

@@ -1,7 +1,7 @@
 //! Describes the data that a full Vault restore deletes, overwrites or recreates.
 
-use point::restore::{ExtraItem, RestoreAction};
-use point::text::escape::plain;
+use backup::restore::{ExtraItem, RestoreAction};
+use backup::text::escape::plain;
 use proto_types::count;
 use vault_format::vault::{InventoryChange, RestoreEffect};
 

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use point::progress::Progress;
-use point::restore::RestoreError;
+use backup::progress::Progress;
+use backup::restore::RestoreError;
 use serde_json::{Value, json};
 use source_http::Token;
 

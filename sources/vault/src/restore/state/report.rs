@@ -1,7 +1,7 @@
 //! Verifies a full Vault restore against the backup and builds the report.
 
-use point::restore::{ItemOutcome, RestoreAction, TargetReport};
-use point::text::escape;
+use backup::restore::{ItemOutcome, RestoreAction, TargetReport};
+use backup::text::escape;
 use proto_types::{Code, count};
 use source_http::{KEYS, ServerPlanEntry};
 

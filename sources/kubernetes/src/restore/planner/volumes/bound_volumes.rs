@@ -6,9 +6,9 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use point::opened::OpenedPoint;
-use point::patterns::Patterns;
-use point::restore::{RestoreAction, contents};
+use backup::opened::OpenedBackup;
+use backup::patterns::Patterns;
+use backup::restore::{RestoreAction, contents};
 
 use crate::objects::name::ObjectName;
 use crate::objects::{normalize, terminating};
@@ -58,7 +58,7 @@ fn claim(volume: &PlannedObject) -> Option<ObjectName> {
 /// Skips volumes whose PVCs are skipped, or would be if they were selected. `pods` are the Pods in
 /// the backup.
 pub(crate) async fn skip_unclaimed(
-    point: &OpenedPoint,
+    backup: &OpenedBackup,
     options: &KubeOptions,
     objects: &mut [PlannedObject],
     pods: &HashSet<ObjectName>,
@@ -81,7 +81,7 @@ pub(crate) async fn skip_unclaimed(
     });
     // Check the PVCs that were not selected.
     let mut unread = HashMap::new();
-    for (item_place, item) in point.manifest().items.iter().enumerate() {
+    for (item_place, item) in backup.manifest().items.iter().enumerate() {
         let of_source = options.choice.matches_source(item);
         if claims.is_empty() || !of_source {
             continue;
@@ -92,7 +92,7 @@ pub(crate) async fn skip_unclaimed(
         }
     }
     let places: Vec<usize> = unread.keys().copied().collect();
-    for (item, bytes) in contents(point, &places).await? {
+    for (item, bytes) in contents(backup, &places).await? {
         let Some((name, place)) = unread.get(&item) else { continue };
         let value = serde_json::from_slice(&bytes).unwrap_or_default();
         let owners = order::owners(name, &value).into_iter();

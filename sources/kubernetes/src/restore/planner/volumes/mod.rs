@@ -8,10 +8,10 @@ pub(crate) mod volume_snapshots;
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use backup::opened::OpenedBackup;
+use backup::restore::RestoreAction;
 use bundle::{Item, ItemKind};
 use futures::{StreamExt, stream};
-use point::opened::OpenedPoint;
-use point::restore::RestoreAction;
 use serde_json::{Value, json};
 
 use crate::api::kinds::ServedKinds;
@@ -38,13 +38,13 @@ impl PlannedObject {
 
 /// Returns the volumes of the selected PVCs.
 pub(crate) fn required_volumes(
-    point: &OpenedPoint,
+    backup: &OpenedBackup,
     options: &KubeOptions,
     objects: &[PlannedObject],
 ) -> Vec<SelectedObject> {
     let known: HashSet<&ObjectName> = objects.iter().map(|object| &object.name).collect();
     let claimed: HashSet<String> = objects.iter().filter_map(PlannedObject::volume).collect();
-    let items = point.manifest().items.iter().enumerate();
+    let items = backup.manifest().items.iter().enumerate();
     let volume = |(place, item): (usize, &Item)| {
         let of_source = options.choice.matches_source(item);
         let name = ObjectName::parse(&item.key.path).filter(|_| item.kind == ItemKind::Object)?;

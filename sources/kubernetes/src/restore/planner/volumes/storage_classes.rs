@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-use point::restore::RestoreAction;
+use backup::restore::RestoreAction;
 use serde_json::Value;
 
 use crate::api::{ApiFailure, KubeApi, RequestDescription};

@@ -4,10 +4,10 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use backup::opened::OpenedBackup;
+use backup::restore::{RestoreAction, contents};
 use bundle::ItemKind;
 use futures::{StreamExt, stream};
-use point::opened::OpenedPoint;
-use point::restore::{RestoreAction, contents};
 use serde_json::Value;
 
 use crate::api::KubeApi;
@@ -26,7 +26,7 @@ const MAX_CONCURRENT_LOOKUPS: usize = 16;
 /// Returns the VolumeSnapshotContents of the selected VolumeSnapshots. They are cluster-scoped, so
 /// a namespace filter does not select them.
 pub(crate) async fn required_contents(
-    point: &OpenedPoint,
+    backup: &OpenedBackup,
     options: &KubeOptions,
     objects: &[PlannedObject],
 ) -> Result<Vec<SelectedObject>, KubeRestoreError> {
@@ -34,7 +34,7 @@ pub(crate) async fn required_contents(
         return Ok(Vec::new());
     }
     let mut found = Vec::new();
-    for (place, item) in point.manifest().items.iter().enumerate() {
+    for (place, item) in backup.manifest().items.iter().enumerate() {
         let of_source = options.choice.matches_source(item);
         let name = ObjectName::parse(&item.key.path).filter(|_| item.kind == ItemKind::Object);
         let name = name.filter(|name| snapshot::is_content(&name.kind));
@@ -46,7 +46,7 @@ pub(crate) async fn required_contents(
         }
     }
     let places: Vec<usize> = found.iter().map(|chosen| chosen.place).collect();
-    let contents = contents(point, &places).await?;
+    let contents = contents(backup, &places).await?;
     let is_of_chosen = |chosen: &SelectedObject| {
         let bytes = contents.get(&chosen.place).map(|bytes| bytes.as_slice()).unwrap_or_default();
         let value: Value = serde_json::from_slice(bytes).unwrap_or_default();

@@ -1,0 +1,175 @@
+//! Plans the undo of a restore into a server as a restore of its safety file. The file names the
+//! server's addresses.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use super::{
+    ConflictPolicy, ItemOutcome, ItemReport, JournalRecord, RestoreAction, RestoreError,
+    RestoreItemSelection, RestoreOptions, RestoreRun, RestoreStep, RestoreTarget, RestoreUndo,
+    SafetyCopy, TargetRestore, TargetUndo, UndoAction, UndoInputs, UndoItem, UndoItemState,
+    UndoOutcome,
+};
+use crate::opened::OpenedBackup;
+use crate::patterns::Patterns;
+
+/// The undo of a restore into a server.
+pub struct ServerUndo<'p> {
+    items: Vec<UndoItem>,
+    warnings: Vec<String>,
+    /// Puts back the saved items.
+    revert: Option<RestoreUndo<'p>>,
+    /// The plan of the written items, through which the created ones are saved and deleted.
+    written: Option<Box<dyn TargetRestore + 'p>>,
+}
+
+/// Plans to overwrite the server with `paths` from a file, or with all of it.
+async fn plan<'p>(
+    (target, file): (&'p dyn RestoreTarget, &'p OpenedBackup),
+    paths: Option<Vec<&String>>,
+    safety_directory: &Path,
+) -> Result<Box<dyn TargetRestore + 'p>, RestoreError> {
+    let include = Patterns::exact(paths.unwrap_or_default());
+    let options = RestoreOptions {
+        choice: RestoreItemSelection { include, ..RestoreItemSelection::default() },
+        on_conflict: ConflictPolicy::Overwrite,
+        safety_directory: Some(safety_directory.to_owned()),
+    };
+    target.plan(file, options).await
+}
+
+fn actions(part: &dyn TargetRestore) -> BTreeMap<String, RestoreAction> {
+    part.planned().map(|it| (String::from_utf8_lossy(it.path).into_owned(), it.action)).collect()
+}
+
+impl<'p> ServerUndo<'p> {
+    /// Plans the undo of a restore that recorded no items, such as a full one. Its safety file
+    /// also replaces all later writes, so every change is a conflict.
+    #[proto::boxed]
+    pub async fn of_safety_file(
+        target: &'p dyn RestoreTarget,
+        file: &'p OpenedBackup,
+        policy: ConflictPolicy,
+        safety_directory: &Path,
+    ) -> Result<Self, RestoreError> {
+        let part = plan((target, file), None, safety_directory).await?;
+        let revert = RestoreUndo::of(part, Vec::new()).await?;
+        let mut items = revert.items().to_vec();
+        let is_change =
+            |it: &UndoItem| matches!(it.action, UndoAction::Revert | UndoAction::Delete);
+        for item in items.iter_mut().filter(|item| is_change(item)) {
+            let how = match item.action {
+                UndoAction::Delete => "it did not exist before the restore".to_owned(),
+                _ => "it is not as before the restore".to_owned(),
+            };
+            let (path, existed) = (item.path.clone(), item.action == UndoAction::Revert);
+            *item = UndoItem::decide(path, existed, UndoItemState::Changed(how), policy);
+        }
+        let warning = "undoing a full restore also discards all later writes, which the plan cannot tell from the restore's own";
+        let warnings = [vec![warning.to_owned()], revert.warnings()].concat();
+        let revert = items.iter().any(is_change).then_some(revert);
+        Ok(Self { items, warnings, revert, written: None })
+    }
+
+    /// Plans the undo of a restore of individual items. `written` holds them as they were restored.
+    #[proto::boxed]
+    pub async fn of_items(
+        target: &'p dyn RestoreTarget,
+        written: &'p OpenedBackup,
+        inputs: UndoInputs<'p>,
+    ) -> Result<Self, RestoreError> {
+        let existed: BTreeMap<String, bool> = JournalRecord::read_index(inputs.record).await?;
+        let mut confirmed = BTreeSet::<String>::new();
+        if let Some(result) = inputs.result {
+            confirmed = JournalRecord::read_index(result).await?;
+        }
+        let plan_paths = async |file: Option<&'p OpenedBackup>, paths: Vec<&String>| match file {
+            Some(file) if !paths.is_empty() => {
+                plan((target, file), Some(paths), inputs.safety_directory).await.map(Some)
+            }
+            _ => Ok(None),
+        };
+        // This plan is made first, so that a later change fails its preconditions.
+        let saved: Vec<&String> = existed.keys().filter(|path| existed[*path]).collect();
+        let mut revert = plan_paths(inputs.safety_file, saved.clone()).await?;
+        let written =
+            plan((target, written), Some(existed.keys().collect()), inputs.safety_directory)
+                .await?;
+        let (to_previous, to_written) = (revert.as_deref().map(actions), actions(&*written));
+        let mut items = Vec::new();
+        for (path, &existed) in &existed {
+            let changed = |how: &str| UndoItemState::Changed(how.to_owned());
+            let previous = to_previous.as_ref().and_then(|actions| actions.get(path));
+            let state = match to_written.get(path) {
+                _ if previous == Some(&RestoreAction::Unchanged) => UndoItemState::Previous,
+                Some(RestoreAction::Create) if !existed => UndoItemState::Previous,
+                Some(RestoreAction::Create) => changed("it was deleted after the restore"),
+                _ if !existed && !confirmed.contains(path) => {
+                    changed("the journal does not show whether the restore created it")
+                }
+                Some(RestoreAction::Unchanged) | None => UndoItemState::Restored,
+                Some(_) => changed("it changed after the restore"),
+            };
+            let is_previous = state == UndoItemState::Previous;
+            let mut item = UndoItem::decide(path.clone(), existed, state, inputs.on_conflict);
+            match existed {
+                _ if is_previous => {}
+                true if previous.is_none() => item.keep("the safety file does not have it"),
+                false if written.deletion(path).is_none() => {
+                    item.keep("the restore created it, and undo cannot delete such an item");
+                }
+                _ => {}
+            }
+            items.push(item);
+        }
+        // Conflicts stop the undo, so their items need not be left out.
+        let is_reverted = |it: &&UndoItem| existed[&it.path] && it.action != UndoAction::Keep;
+        let reverted: Vec<&String> = items.iter().filter(is_reverted).map(|it| &it.path).collect();
+        if reverted != saved {
+            revert = plan_paths(inputs.safety_file, reverted).await?;
+        }
+        let revert = match revert {
+            Some(part) => Some(RestoreUndo::of(part, Vec::new()).await?),
+            None => None,
+        };
+        let warnings = revert.as_ref().map(RestoreUndo::warnings).unwrap_or_default();
+        Ok(Self { items, warnings, revert, written: Some(written) })
+    }
+}
+
+impl TargetUndo for ServerUndo<'_> {
+    fn items(&self) -> &[UndoItem] {
+        &self.items
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        self.warnings.clone()
+    }
+
+    fn apply<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, UndoOutcome> {
+        Box::pin(async move {
+            let deleted = || self.items.iter().filter(|item| item.action == UndoAction::Delete);
+            let mut saved = None;
+            // The backup has the items that are still as they were restored.
+            if let Some(written) = self.written.as_mut().filter(|_| deleted().next().is_some()) {
+                saved = written.save_existing(run).await?;
+            }
+            let mut outcome = match &mut self.revert {
+                Some(revert) => revert.apply(run).await?,
+                None => UndoOutcome::default(),
+            };
+            if let Some(SafetyCopy::File(file)) = saved {
+                outcome.safety_files.push(file);
+            }
+            for item in deleted() {
+                if let Some(deletion) = self.written.as_ref().and_then(|it| it.deletion(&item.path))
+                    && let Err(note) = deletion.await
+                {
+                    let (path, failed) = (item.path.clone(), ItemOutcome::Failed);
+                    outcome.failed.push(ItemReport { path, outcome: failed, note, wave: 0 });
+                }
+            }
+            Ok(outcome)
+        })
+    }
+}

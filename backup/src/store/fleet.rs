@@ -1,0 +1,365 @@
+//! Reads a backup from any coordinator, under a read lease that keeps it from being deleted. A
+//! broken stream resumes at the same offset on another coordinator.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::{self, BoxStream};
+use proto::ApiError;
+use proto::env::BoxFuture;
+use proto::fleet_client::FleetClient;
+use proto::v1::acts_client::ActsClient;
+use proto::v1::catalog_client::CatalogClient;
+use proto::v1::{self, ReadPurpose};
+use proto_types::{BundleId, ClusterId, Code, FleetId, LogTime, SigningPublicKey};
+use tokio::sync::{OwnedSemaphorePermit, SemaphorePermit, oneshot};
+use tonic::Streaming;
+
+use super::lease::{LeaseHandle, ReadLease};
+use super::prefetch::PrefetchCache;
+use super::read::READ_IDLE_TIMEOUT;
+use super::{BackupInfo, BackupSelector, BackupStore, ByteRange, RecencyClaim, StoreError};
+
+/// Maximum consecutive retries that deliver no data before an error is returned.
+const RETRIES_WITHOUT_DATA_MAX: u32 = 20;
+const RETRY_DELAY: Duration = Duration::from_millis(250);
+
+/// A backup stored on the coordinators. It holds a read lease until it is dropped.
+pub struct FleetBackupStore {
+    client: Arc<FleetClient>,
+    info: BackupInfo,
+    signing_key: SigningPublicKey,
+    lease: ReadLease,
+    offered_as: RecencyClaim,
+    /// `None` if the coordinator is too old to send data ahead.
+    cache: Option<PrefetchCache>,
+}
+
+impl FleetBackupStore {
+    /// Finds a backup with a linearizable read and takes a read lease on its bundles.
+    ///
+    /// Fails with `CLUSTER_NOT_FOUND`, `BACKUP_NOT_FOUND` or an RPC error.
+    #[proto::boxed]
+    pub async fn open(
+        client: Arc<FleetClient>,
+        cluster: &str,
+        selector: BackupSelector,
+        purpose: ReadPurpose,
+    ) -> Result<Self, StoreError> {
+        let missing = |what: &str| {
+            ApiError::new(Code::Internal, format!("the coordinator's response has no {what}"))
+        };
+        let opening =
+            ReadLease::take_with_backup(client.clone(), lookup(cluster, selector), purpose);
+        let (response, lease, cache) = match opening.await {
+            Ok((lease, v1::OpenBackupResponse { backup, bundles, .. })) => {
+                let backup = backup.ok_or_else(|| missing("backup"))?;
+                (backup, Some(lease), Some(PrefetchCache::new(bundles)))
+            }
+            Err(error) if error.code() == Code::UnsupportedVersion => {
+                (get_point(&client, cluster, selector).await?, None, None)
+            }
+            Err(error) => return Err(error.into()),
+        };
+        let fleet = FleetId::from_slice(&response.fleet_id)?;
+        let expected = client.fleet();
+        if fleet != expected {
+            return Err(ApiError::new(
+                Code::WrongFleet,
+                format!("the coordinator belongs to fleet {fleet}, but this certificate is for fleet {expected}"),
+            )
+            .into());
+        }
+        if response.read.as_ref().is_some_and(|read| read.stale) {
+            return Err(StoreError::Stale);
+        }
+        let about = response.cluster.ok_or_else(|| missing("cluster"))?;
+        let info = BackupInfo::from_wire(fleet, response.point.ok_or_else(|| missing("backup"))?)?;
+        if ClusterId::from_slice(&about.cluster_id)? != info.cluster {
+            return Err(missing("backup of the requested cluster").into());
+        }
+        if info.cluster_name != cluster || !selector.is_met_by(&info) {
+            return Err(StoreError::OtherBackup {
+                asked: match selector {
+                    BackupSelector::Newest => format!("the newest backup of {cluster}"),
+                    BackupSelector::At(_) => {
+                        format!("a backup of {cluster} at or before a given time")
+                    }
+                    BackupSelector::Sequence(sequence) => format!("{cluster}@{sequence}"),
+                },
+                answered: format!("{}@{}", info.cluster_name, info.sequence),
+            });
+        }
+        let signing_key = SigningPublicKey::from_slice(&about.signing_key)?;
+        let lease = match lease {
+            Some(lease) => lease,
+            None => take_lease(&client, &info, purpose).await?,
+        };
+        Ok(Self { client, info, signing_key, lease, offered_as: selector.offered_as(), cache })
+    }
+
+    /// Returns the cluster's signing key according to the coordinators. It is unverified until it
+    /// is compared with a pin.
+    pub const fn claimed_signing_key(&self) -> &SigningPublicKey {
+        &self.signing_key
+    }
+}
+
+/// Acquires a lease with a call of its own, for a coordinator without `OpenBackup`.
+async fn take_lease(
+    client: &Arc<FleetClient>,
+    info: &BackupInfo,
+    purpose: ReadPurpose,
+) -> Result<ReadLease, ApiError> {
+    let request = v1::OpenReadLeaseRequest {
+        cluster_name: info.cluster_name.clone(),
+        sequence: info.sequence.get(),
+        purpose: purpose.into(),
+        ..Default::default()
+    };
+    match ReadLease::take(client.clone(), request.clone()).await {
+        // Older coordinators know a plain read only as a drill.
+        Err(error) if purpose == ReadPurpose::Read && error.code() == Code::InvalidArgument => {
+            let purpose = ReadPurpose::Drill.into();
+            ReadLease::take(client.clone(), v1::OpenReadLeaseRequest { purpose, ..request }).await
+        }
+        taken => taken,
+    }
+}
+
+fn lookup(cluster: &str, selector: BackupSelector) -> v1::GetPointRequest {
+    use v1::get_point_request::Which;
+    v1::GetPointRequest {
+        cluster_name: cluster.to_owned(),
+        which: Some(match selector {
+            BackupSelector::Newest => Which::Newest(true),
+            BackupSelector::At(time) => Which::AtMs(time.as_millis()),
+            BackupSelector::Sequence(sequence) => Which::Sequence(sequence.get()),
+        }),
+        stale: false,
+    }
+}
+
+async fn get_point(
+    client: &FleetClient,
+    cluster: &str,
+    selector: BackupSelector,
+) -> Result<v1::GetPointResponse, ApiError> {
+    let request = lookup(cluster, selector);
+    client
+        .call("finding the backup", |channel| {
+            let request = request.clone();
+            async move { CatalogClient::new(channel).get_point(request).await }
+        })
+        .await
+}
+
+/// Places a hold on a backup until the given time.
+#[proto::boxed]
+pub async fn hold(
+    client: &FleetClient,
+    cluster: &str,
+    backup: proto_types::Sequence,
+    until: LogTime,
+) -> Result<(), ApiError> {
+    let request = v1::HoldPointRequest {
+        write_id: Some(client.next_write_id()),
+        cluster_name: cluster.to_owned(),
+        sequence: backup.get(),
+        until_ms: until.as_millis(),
+    };
+    let held = client.call("placing a hold on the backup", |channel| {
+        let request = request.clone();
+        async move { ActsClient::new(channel).hold_point(request).await }
+    });
+    held.await.map(drop)
+}
+
+impl BackupStore for FleetBackupStore {
+    fn backup(&self) -> &BackupInfo {
+        &self.info
+    }
+
+    fn offered_as(&self) -> RecencyClaim {
+        self.offered_as
+    }
+
+    fn read(
+        &self,
+        bundle: BundleId,
+        offset: u64,
+        length: u64,
+    ) -> BoxStream<'_, Result<Bytes, StoreError>> {
+        let end = (length > 0).then(|| offset.saturating_add(length));
+        let address = Arc::default();
+        let prefetched = self.cache.as_ref().and_then(|it| it.take((bundle, offset, length)));
+        let state = ResumableBundleRead {
+            store: self,
+            bundle,
+            offset,
+            end,
+            prefetched,
+            stream: None,
+            address,
+            stalled_attempts: 0,
+            permit: None,
+        };
+        stream::try_unfold(state, |mut reading| async move {
+            Ok(reading.next().await?.map(|chunk| (chunk, reading)))
+        })
+        .boxed()
+    }
+
+    fn prefetch(&self, ranges: &[ByteRange]) {
+        if let Some(cache) = &self.cache {
+            cache.prefetch(&self.client, ranges);
+        }
+    }
+
+    fn reserve_large_window(&self) -> Option<OwnedSemaphorePermit> {
+        self.client.reserve_large_window()
+    }
+
+    fn report_damaged(&self, bundle: BundleId) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if let Some(cache) = &self.cache {
+                cache.clear();
+            }
+            self.client.fail_over();
+            // Reading the whole bundle makes the coordinator verify its copy and repair it from a
+            // peer.
+            let mut stream = self.read(bundle, 0, 0);
+            while let Some(chunk) = stream.next().await {
+                if let Err(error) = chunk {
+                    tracing::warn!(%bundle, %error, "cannot finish reading a bundle that may be damaged");
+                    return;
+                }
+            }
+        })
+    }
+
+    fn hold(&self, until: LogTime) -> BoxFuture<'_, Result<(), StoreError>> {
+        Box::pin(async move {
+            Ok(hold(&self.client, &self.info.cluster_name, self.info.sequence, until).await?)
+        })
+    }
+
+    fn lease(&self) -> Option<&LeaseHandle> {
+        Some(self.lease.handle())
+    }
+}
+
+/// A bundle read that resumes after a broken stream.
+struct ResumableBundleRead<'a> {
+    store: &'a FleetBackupStore,
+    bundle: BundleId,
+    offset: u64,
+    /// End offset. For a read to the end, it is known after the first message.
+    end: Option<u64>,
+    /// Receives the whole range, if it was prefetched.
+    prefetched: Option<oneshot::Receiver<Bytes>>,
+    stream: Option<Streaming<v1::ReadBundleResponse>>,
+    /// Address of the coordinator that serves the stream.
+    address: Arc<str>,
+    stalled_attempts: u32,
+    permit: Option<SemaphorePermit<'a>>,
+}
+
+impl ResumableBundleRead<'_> {
+    async fn next(&mut self) -> Result<Option<Bytes>, StoreError> {
+        let store = self.store;
+        store.lease.record_use();
+        if let Some(prefetched) = self.prefetched.take()
+            && let Ok(data) = prefetched.await
+        {
+            self.end = Some(self.offset);
+            return Ok(Some(data));
+        }
+        while self.end.is_none_or(|end| self.offset < end) {
+            if self.permit.is_none() {
+                self.permit = Some(store.client.bundle_read_permit().await);
+            }
+            match self.try_next().await {
+                Ok(chunk) => {
+                    self.stalled_attempts = 0;
+                    self.offset += chunk.len() as u64;
+                    return Ok(Some(chunk));
+                }
+                Err(error) if error.code() == Code::BundleNotFound && self.is_pruned().await => {
+                    let BackupInfo { cluster_name, sequence, .. } = &self.store.info;
+                    return Err(StoreError::Pruned {
+                        cluster: cluster_name.clone(),
+                        sequence: *sequence,
+                    });
+                }
+                Err(error)
+                    if error.is_retryable() && self.stalled_attempts < RETRIES_WITHOUT_DATA_MAX =>
+                {
+                    tracing::debug!(bundle = %self.bundle, %error, "retrying the read on another coordinator");
+                    self.stalled_attempts += 1;
+                    self.stream = None;
+                    self.store.client.move_on_from(&self.address);
+                    tokio::time::sleep(RETRY_DELAY).await;
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns whether the backup no longer exists.
+    async fn is_pruned(&mut self) -> bool {
+        let FleetBackupStore { client, info, .. } = self.store;
+        let found = get_point(client, &info.cluster_name, BackupSelector::Sequence(info.sequence));
+        found.await.is_err_and(|error| error.code() == Code::PointNotFound)
+    }
+
+    async fn try_next(&mut self) -> Result<Bytes, ApiError> {
+        let silent = |_| {
+            ApiError::new(
+                Code::DeadlineExceeded,
+                "timed out downloading backup data from a coordinator",
+            )
+        };
+        let stream = match &mut self.stream {
+            Some(stream) => stream,
+            None => {
+                let request = v1::ReadBundleRequest {
+                    bundle_id: Bytes::copy_from_slice(self.bundle.as_bytes()),
+                    offset: self.offset,
+                    length: self.end.map_or(0, |end| end - self.offset),
+                };
+                let (channel, address) = self.store.client.channel();
+                self.address = address;
+                let mut client = CatalogClient::new(channel);
+                let response = tokio::time::timeout(READ_IDLE_TIMEOUT, client.read_bundle(request))
+                    .await
+                    .map_err(silent)??;
+                self.stream.insert(response.into_inner())
+            }
+        };
+        let message =
+            tokio::time::timeout(READ_IDLE_TIMEOUT, stream.message()).await.map_err(silent)??;
+        let message = message.ok_or_else(|| {
+            ApiError::new(
+                Code::Unavailable,
+                "a coordinator closed the stream before the end of the bundle",
+            )
+        })?;
+        let end = *self.end.get_or_insert(message.total_bytes);
+        let left = usize::try_from(end.saturating_sub(self.offset)).unwrap_or(usize::MAX);
+        if message.data.len() > left {
+            return Err(ApiError::new(
+                Code::Damaged,
+                "a coordinator sent more data than requested",
+            ));
+        }
+        if message.data.is_empty() && left > 0 {
+            // Counting an empty chunk as progress could loop forever.
+            return Err(ApiError::new(Code::Unavailable, "a coordinator sent an empty chunk"));
+        }
+        Ok(message.data)
+    }
+}
