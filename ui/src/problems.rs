@@ -9,7 +9,7 @@ use client::fleet::findings::FindingView;
 use client::fleet::status::health_summary::{HealthProblem, ProblemCause};
 use client::fleet::verdict::kind;
 use client::name_list::first_names;
-use proto_types::{Code, LogTime};
+use proto_types::{BackupId, Code, LogTime};
 
 use crate::deletions::Deletions;
 use crate::params::Params;
@@ -172,7 +172,7 @@ impl ProblemRow {
         finding: &FindingView,
         deletions: &Deletions,
     ) {
-        let held = format!("{cluster}@{}", finding.last_good_backup().unwrap_or(0));
+        let held = BackupId::new(cluster, finding.last_good_backup().unwrap_or(0)).to_string();
         let (namespaces, lookup) = (deletions.of(finding), deletions.lookup(finding));
         let (mut can_decrypt, mut note) = (request.keys().is_ok(), String::new());
         match lookup {
@@ -195,7 +195,10 @@ impl ProblemRow {
         if let Some(first_step) = first_step {
             let object = match namespaces[..] {
                 [] => format!("from {held}"),
-                [only] => format!("the namespace, which is in {cluster}@{}", only.last_backup),
+                [only] => format!(
+                    "the namespace, which is in {}",
+                    BackupId::new(cluster, only.last_backup)
+                ),
                 _ => "the namespaces".to_owned(),
             };
             let loss = finding
@@ -221,7 +224,7 @@ impl ProblemRow {
             let source = if namespace.has_other_sources { namespace.source.as_str() } else { "" };
             let form = form
                 .clone()
-                .with("at", format!("{cluster}@{}", namespace.last_backup))
+                .with("at", BackupId::new(cluster, namespace.last_backup).to_string())
                 .with("source", source);
             let form = form.with("target", "to-kubernetes");
             let url = form.with("namespace", &namespace.name).url("/restores");

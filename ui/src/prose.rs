@@ -1,6 +1,8 @@
 //! Prepares messages that were written for the CLI: backups and runbooks become links, and so do
 //! commands for which the UI has a page or a button.
 
+use proto_types::BackupId;
+
 use crate::runbooks;
 
 /// A part of a message.
@@ -43,9 +45,7 @@ pub(crate) fn spans(message: &str, cluster: Option<&str>) -> Vec<ProseSpan> {
 
 fn push_word(spans: &mut Vec<ProseSpan>, word: &str, cluster: Option<&str>) {
     let name = word.trim_end_matches([' ', '.', ',', ';', ':', ')']);
-    let is_backup = name
-        .split_once('@')
-        .is_some_and(|(of, number)| Some(of) == cluster && number.parse::<u64>().is_ok());
+    let is_backup = name.parse::<BackupId>().is_ok_and(|id| Some(id.cluster.as_str()) == cluster);
     let link = match name.strip_prefix("docs/operations/").and_then(runbooks::link) {
         None if is_backup => Some((name.to_owned(), format!("/backups/{name}"))),
         link => link.map(|(title, url)| (title.to_owned(), url)),

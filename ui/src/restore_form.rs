@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use client::restore::KubeContext;
 use client::{Error, Result};
+use proto_types::BackupId;
 
 use crate::params::Params;
 
@@ -103,7 +104,7 @@ impl LocalSettings<'_> {
 
 /// Returns the URL of the form, filled in with a backup and the arguments that the client suggests.
 pub(crate) fn url(backup: &str, args: &[String]) -> String {
-    let cluster = backup.split('@').next().unwrap_or_default();
+    let cluster = BackupId::cluster_of(backup);
     let mut form = Params::default().with("cluster", cluster).with("at", backup);
     let mut all_args = args.iter();
     while let Some(flag) = all_args.next().map(|arg| arg.trim_start_matches('-')) {

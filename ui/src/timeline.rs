@@ -7,7 +7,7 @@ use client::fleet::findings::FindingView;
 use client::fleet::status::ClusterStatusView;
 use client::fleet::timeline::{ClusterTimeline, TimelineBackup, TimelineEventKind};
 use client::fleet::verdict::kind;
-use proto_types::LogTime;
+use proto_types::{BackupId, LogTime};
 
 use crate::activity::Activity;
 use crate::background_cache::{BackgroundCache, CachedValue};
@@ -238,16 +238,16 @@ impl TimelineFacts<'_> {
                     });
                 }
                 TimelineEventKind::Failure { backups, last, condition } => {
+                    let last = BackupId::new(cluster, last);
                     let text = match backups {
-                        1 => format!("Backup {cluster}@{last} has the status {condition}"),
-                        _ => format!(
-                            "{backups} backups up to {cluster}@{last} have the status {condition}"
-                        ),
+                        1 => format!("Backup {last} has the status {condition}"),
+                        _ => format!("{backups} backups up to {last} have the status {condition}"),
                     };
                     rows.push(row("failed", event.end_ms, &text));
                 }
                 TimelineEventKind::Deletion { before, items } => {
-                    let text = format!("{items} fewer items than in {cluster}@{before}");
+                    let text =
+                        format!("{items} fewer items than in {}", BackupId::new(cluster, before));
                     deletions.insert(before, row("deletion", event.end_ms, &text));
                 }
                 _ => {}
@@ -258,12 +258,14 @@ impl TimelineFacts<'_> {
             namespaces.sort_by_key(|it| it.last_backup);
             for group in namespaces.chunk_by(|a, b| a.last_backup == b.last_backup) {
                 let (before, at_ms) = (group[0].last_backup, group[0].deleted.as_millis());
-                let text = format!("{}, after {cluster}@{before}", deletion_title(request, group));
+                let backup = BackupId::new(cluster, before);
+                let text = format!("{}, after {backup}", deletion_title(request, group));
                 deletions.insert(before, row("deletion", at_ms, &text));
             }
             if finding.is_data_loss() {
                 if let Some(held) = finding.last_good_backup().filter(|_| namespaces.is_empty()) {
-                    let text = format!("Data loss after {cluster}@{held} ({})", finding.kind);
+                    let backup = BackupId::new(cluster, held);
+                    let text = format!("Data loss after {backup} ({})", finding.kind);
                     deletions
                         .entry(held)
                         .or_insert_with(|| row("deletion", finding.since_ms, &text));

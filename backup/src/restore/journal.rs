@@ -160,11 +160,6 @@ impl JournalRecord {
             source: "the undo journal has an unknown format".into(),
         })
     }
-
-    /// Returns whether a file that holds Kubernetes objects is part of a journal.
-    pub fn is_stored_in(file: &OpenedBackup) -> bool {
-        file.is_safety_file() && index_position(file).is_some()
-    }
 }
 
 fn index_position(file: &OpenedBackup) -> Option<usize> {

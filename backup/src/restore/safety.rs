@@ -81,7 +81,7 @@ impl SafetyFile {
         let mut name = target.to_owned();
         // Use milliseconds, because two restores can run within one second.
         let millis = now.as_millis();
-        name.push(format!(".before-{}@{}-{millis}.strongroom", info.cluster_name, info.sequence));
+        name.push(format!(".before-{}-{millis}.strongroom", info.id()));
         let out = directory.join(name);
         let small = |id, kind| async move {
             read_small(&**store, id, kind).await.map_err(BackupReadError::from)

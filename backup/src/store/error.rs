@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use bundle::OpenError;
 use proto::ApiError;
 use proto::env::BlockingPanicked;
-use proto_types::{BackupIdError, BundleId, Code, ParseIdError, Sequence};
+use proto_types::{BackupId, BackupIdError, BundleId, Code, ParseIdError};
 
 use crate::files::io_code;
 
@@ -26,12 +26,13 @@ pub enum StoreError {
     OtherBackup { asked: String, answered: String },
     /// The backup was pruned while it was being read.
     #[error(
-        "cannot finish reading {cluster}@{sequence}: the backup was pruned. A backup that is \
+        "cannot finish reading {0}: the backup was pruned. A backup that is \
          being read loses its protection from pruning when the command is paused or cannot \
          reach the coordinators for five minutes. Choose another backup from `strongroom \
-         backup list --cluster {cluster}` and run the command again"
+         backup list --cluster {cluster}` and run the command again",
+        cluster = .0.cluster
     )]
-    Pruned { cluster: String, sequence: Sequence },
+    Pruned(BackupId),
     /// The statement of an unchanged backup has a malformed signature.
     #[error("the coordinator returned a backup record whose signature is not 64 bytes long")]
     Statement,
@@ -62,7 +63,7 @@ impl StoreError {
     pub fn api_error(&self) -> Option<ApiError> {
         match self {
             Self::Api(error) => Some(error.clone()),
-            Self::Pruned { .. } => Some(ApiError::new(self.code(), self.to_string()).with_flags()),
+            Self::Pruned(_) => Some(ApiError::new(self.code(), self.to_string()).with_flags()),
             Self::Export(ExportError::Store(error)) => error.api_error(),
             _ => None,
         }
@@ -75,7 +76,7 @@ impl StoreError {
             Self::Answer(_) | Self::Name(_) | Self::Statement => Code::Internal,
             Self::OtherBackup { .. } => Code::WrongCluster,
             Self::Stale => Code::Unavailable,
-            Self::NotListed(_) | Self::Pruned { .. } => Code::BundleNotFound,
+            Self::NotListed(_) | Self::Pruned(_) => Code::BundleNotFound,
             Self::Length { .. } => Code::Damaged,
             Self::TooLarge { .. } => Code::TooLarge,
             Self::Export(error) => error.code(),

@@ -13,7 +13,7 @@ use proto::fleet_client::FleetClient;
 use proto::v1::acts_client::ActsClient;
 use proto::v1::catalog_client::CatalogClient;
 use proto::v1::{self, ReadPurpose};
-use proto_types::{BundleId, ClusterId, Code, FleetId, LogTime, SigningPublicKey};
+use proto_types::{BackupId, BundleId, ClusterId, Code, FleetId, LogTime, SigningPublicKey};
 use tokio::sync::{OwnedSemaphorePermit, SemaphorePermit, oneshot};
 use tonic::Streaming;
 
@@ -87,9 +87,11 @@ impl FleetBackupStore {
                     BackupSelector::At(_) => {
                         format!("a backup of {cluster} at or before a given time")
                     }
-                    BackupSelector::Sequence(sequence) => format!("{cluster}@{sequence}"),
+                    BackupSelector::Sequence(sequence) => {
+                        BackupId::new(cluster, sequence).to_string()
+                    }
                 },
-                answered: format!("{}@{}", info.cluster_name, info.sequence),
+                answered: info.id().to_string(),
             });
         }
         let signing_key = SigningPublicKey::from_slice(&about.signing_key)?;
@@ -288,11 +290,7 @@ impl ResumableBundleRead<'_> {
                     return Ok(Some(chunk));
                 }
                 Err(error) if error.code() == Code::BundleNotFound && self.is_pruned().await => {
-                    let BackupInfo { cluster_name, sequence, .. } = &self.store.info;
-                    return Err(StoreError::Pruned {
-                        cluster: cluster_name.clone(),
-                        sequence: *sequence,
-                    });
+                    return Err(StoreError::Pruned(self.store.info.id()));
                 }
                 Err(error)
                     if error.is_retryable() && self.stalled_attempts < RETRIES_WITHOUT_DATA_MAX =>

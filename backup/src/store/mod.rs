@@ -23,8 +23,8 @@ use futures::stream::BoxStream;
 use proto::ApiError;
 use proto::env::BoxFuture;
 use proto_types::{
-    BackupStatement, BundleId, BundleKind, ClusterId, Code, Epoch, FleetId, LogTime, ParseIdError,
-    Sequence, SigningPublicKey, check_cluster_name,
+    BackupId, BackupStatement, BundleId, BundleKind, ClusterId, Code, Epoch, FleetId, LogTime,
+    ParseIdError, Sequence, SigningPublicKey, check_cluster_name,
 };
 use serde::{Deserialize, Serialize};
 use tokio::sync::OwnedSemaphorePermit;
@@ -172,6 +172,11 @@ mod hex_signature {
 }
 
 impl BackupInfo {
+    /// Returns the backup's ID, such as `harbour@12`.
+    pub fn id(&self) -> BackupId {
+        BackupId::new(&self.cluster_name, self.sequence)
+    }
+
     /// Returns whether any source is complete. None is while the signing key is waiting for approval.
     pub fn has_complete_source(&self) -> bool {
         self.proofs.iter().any(|status| status.state == "proved")

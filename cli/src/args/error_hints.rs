@@ -9,7 +9,7 @@ use backup::text::escape;
 use client::connection::bucket_history;
 use client::fleet::lookup;
 use client::{Config, Error};
-use proto_types::Code;
+use proto_types::{BackupId, Code};
 
 use crate::args::arg_kinds::{ArgValueKind, ClassifiedArg, given_bucket};
 use crate::args::file_kind::{self, FileKind};
@@ -88,10 +88,10 @@ fn mentions_path(error: &Error, path: &Path) -> bool {
 fn wrong_file(error: &Error, all: &[ClassifiedArg]) -> Option<Error> {
     files(all).filter(|(_, _, path)| mentions_path(error, path)).find_map(|(given, kinds, path)| {
         let (wanted, found) = (kinds[0], file_kind::detect(path));
-        let is = *found.first().filter(|_| found.iter().all(|is| !kinds.contains(is)))?;
+        let actual = *found.first().filter(|_| found.iter().all(|actual| !kinds.contains(actual)))?;
         // Any text file could be an invalid config or a modified audit log.
         let may_be_it = error.code() != Code::Damaged || wanted == FileKind::Audit;
-        if is == FileKind::Text && may_be_it {
+        if actual == FileKind::Text && may_be_it {
             return None;
         }
         let code = match error.code() {
@@ -107,12 +107,12 @@ fn wrong_file(error: &Error, all: &[ClassifiedArg]) -> Option<Error> {
         let (what, source) = wanted.description();
         let option = given.option.as_ref().map(|option| format!("{option}: ")).unwrap_or_default();
         let takes_it =
-            |other: &&ClassifiedArg| matches!(other.takes, ArgValueKind::File(of) if of[0] == is);
+            |other: &&ClassifiedArg| matches!(other.takes, ArgValueKind::File(expected) if expected[0] == actual);
         let other = all.iter().find(takes_it).and_then(|other| other.option.as_ref());
         let other =
             other.map(|other| format!("; this file belongs with {other}")).unwrap_or_default();
         let message =
-            format!("{option}{} is {}, not {what}", escape::path(path), is.description().0);
+            format!("{option}{} is {}, not {what}", escape::path(path), actual.description().0);
         Some(Error::new(code, message).with_remedy(format!("pass {source}{other}")))
     })
 }
@@ -123,7 +123,7 @@ fn suggest_cluster<'k>(given: &[ClassifiedArg], known: &[&'k str]) -> Option<&'k
         .iter()
         .filter(|given| matches!(given.takes, ArgValueKind::Cluster | ArgValueKind::Backup));
     let values = named.flat_map(|given| &given.values).filter_map(|value| value.to_str());
-    let names = values.flat_map(|value| value.split(',')).filter_map(|of| of.split('@').next());
+    let names = values.flat_map(|value| value.split(',')).map(BackupId::cluster_of);
     names
         .filter(|name| !known.contains(name))
         .find_map(|name| backup::closest_match(&name.to_lowercase(), known.iter().copied()))

@@ -13,7 +13,7 @@ use futures::future::select_ok;
 use proto::ApiError;
 use proto::env::Env;
 use proto::fleet_client::{FleetClient, RetryPolicy};
-use proto_types::LogTime;
+use proto_types::{BackupId, LogTime};
 
 /// Timeout for loading Kubernetes credentials, and then for a lookup through a port forward.
 const FORWARDED_TIMEOUT: Duration = Duration::from_secs(2);
@@ -41,12 +41,13 @@ impl FleetCompleter {
         let whole = typed.split_once('@').map(|(name, _)| name).or(cluster);
         self.query_candidates(typed, async |client| {
             let mut clusters = lookup::clusters(client).await?;
-            clusters.retain(|of| {
-                of.head_sequence > 0
-                    && whole.map_or(of.name.starts_with(typed), |whole| of.name == whole)
+            clusters.retain(|it| {
+                it.head_sequence > 0
+                    && whole.map_or(it.name.starts_with(typed), |whole| it.name == whole)
             });
             let [only] = &clusters[..] else {
-                let newest = clusters.iter().map(|of| format!("{}@{}", of.name, of.head_sequence));
+                let newest =
+                    clusters.iter().map(|it| BackupId::new(&it.name, it.head_sequence).to_string());
                 return Ok(newest.map(CompletionCandidate::new).collect());
             };
             let before = if is_number { String::new() } else { format!("{}@", only.name) };

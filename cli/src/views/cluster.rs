@@ -4,6 +4,7 @@ use backup::text::escape::plain;
 use client::datetime;
 use client::fleet::clusters::ClusterView;
 use client::fleet::verdict::verdict_cell;
+use proto_types::BackupId;
 
 use crate::output::TextTable;
 
@@ -69,7 +70,7 @@ pub fn cluster_rows(clusters: &[ClusterView]) -> String {
             cluster.name.clone(),
             match cluster.head_sequence {
                 0 => "none".to_owned(),
-                sequence => format!("{}@{sequence}", cluster.name),
+                sequence => BackupId::new(&cluster.name, sequence).to_string(),
             },
             cluster.verdict.as_ref().map_or("-".to_owned(), verdict_cell),
             cluster.state().to_owned(),

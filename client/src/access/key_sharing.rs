@@ -93,9 +93,9 @@ impl Client {
                         return Err(error);
                     }
                     Err(error) => {
-                        let (name, sequence) = (plain(&info.cluster_name), info.sequence);
+                        let backup = plain(&info.id().to_string());
                         self.observer().warn(&format!(
-                            "cannot share the keys of {name}@{sequence} and of the earlier backups \
+                            "cannot share the keys of {backup} and of the earlier backups \
                              that use them: {}",
                             error.cli_message()
                         ));

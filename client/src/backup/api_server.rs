@@ -20,7 +20,6 @@ use source_kubernetes::backup_api::{
 use tokio::sync::{Semaphore, mpsc};
 
 use crate::backup::items::browse::warn_about_backup;
-use crate::backup::store::reader::backup_id;
 use crate::backup::{
     BackupKey, BackupLocation, BackupRef, TrustView, backup_not_found_at, open_export_file,
 };
@@ -100,7 +99,7 @@ impl BackupApiServer {
         let secrets =
             if options.include_secrets { SecretDisplay::Revealed } else { SecretDisplay::Masked };
         let api = Arc::new(BackupApi::load(&opened, source, &newest_keys, secrets).await?);
-        let backup = backup_id(opened.info());
+        let backup = opened.info().id().to_string();
         if let Some(namespace) = options.namespace.as_deref().filter(|it| !api.has_namespace(it)) {
             session.observer().warn(&format!(
                 "{backup} has no namespace {}. If it was deleted, open the cluster with \
@@ -157,7 +156,8 @@ impl BackupApiServer {
 
 /// Returns the requested source, or else the only one with Kubernetes objects.
 fn choose_source<'a>(opened: &'a OpenedBackup, requested: Option<&str>) -> Result<&'a str> {
-    let (backup, sources) = (backup_id(opened.info()), object_sources(&opened.manifest().items));
+    let (backup, sources) =
+        (opened.info().id().to_string(), object_sources(&opened.manifest().items));
     let names = plain(&Vec::from_iter(sources.iter().copied()).join(", "));
     let mut matching = sources.iter().filter(|name| requested.is_none_or(|it| it == **name));
     let error = match (matching.next(), matching.next(), requested) {

@@ -6,6 +6,7 @@ use backup::export::write_export;
 use backup::store::{BackupSelector, SourceStatusInfo};
 use backup::text::stored_text;
 use proto::v1::ReadPurpose;
+use proto_types::BackupId;
 use serde::Serialize;
 
 use super::{Repository, backup_not_found_at, status_word};
@@ -49,7 +50,7 @@ impl Repository {
         let found = self.locate(cluster, selector, ReadPurpose::Export).await;
         let found = found.map_err(|error| backup_not_found_at(error, cluster, at))?;
         let info = found.store.backup();
-        let backup = format!("{cluster}@{}", info.sequence);
+        let backup = BackupId::new(cluster, info.sequence).to_string();
         for status in info.proofs.iter().filter(|status| status.state != "proved") {
             let SourceStatusInfo { source, state, reason } = status;
             let (status, reason) = (status_word(state), stored_text::reason(reason));

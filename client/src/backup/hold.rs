@@ -53,7 +53,7 @@ impl Client {
         holds.retain(|hold| names.is_none_or(|names| names.contains(&hold.cluster)));
         holds.sort_by(|one, other| one.cluster.cmp(&other.cluster));
         let view = |hold: v1::HeldPoint| HoldView {
-            point: format!("{}@{}", hold.cluster, hold.sequence),
+            point: BackupId::new(&hold.cluster, hold.sequence).to_string(),
             until: time(hold.until_ms),
             by: Some(hold.by),
             finding: Some(hold.finding).filter(|kind| !kind.is_empty()),

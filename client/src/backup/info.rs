@@ -106,7 +106,7 @@ impl From<&v1::Point> for BackupView {
         let source_statuses: Vec<SourceStatusView> =
             backup.proofs.iter().map(SourceStatusView::from).collect();
         Self {
-            point: format!("{}@{}", backup.cluster_name, backup.sequence),
+            point: backup.id().to_string(),
             cluster: backup.cluster_name.clone(),
             cluster_id: hex::encode(&backup.cluster_id),
             sequence: backup.sequence,
@@ -146,7 +146,7 @@ impl From<&BackupInfo> for BackupView {
         let source_statuses: Vec<SourceStatusView> =
             info.proofs.iter().map(SourceStatusView::from).collect();
         Self {
-            point: format!("{}@{}", info.cluster_name, info.sequence),
+            point: info.id().to_string(),
             cluster: info.cluster_name.clone(),
             cluster_id: info.cluster.to_string(),
             sequence: info.sequence.get(),

@@ -130,7 +130,8 @@ pub async fn export_offline(
             Err(error) => return Err(backup_not_found_at(error.into(), &cluster, at.as_ref())),
         };
         if chosen.complete.is_empty() {
-            view.failed.push(chosen.incomplete.first().map_or(cluster, name_of));
+            view.failed
+                .push(chosen.incomplete.first().map_or(cluster, |it| it.point.id().to_string()));
         }
         write(&offline, &chosen, &into, &mut view, session).await?;
         view.incomplete.extend(chosen.incomplete.iter().map(IncompleteView::from));
@@ -206,7 +207,7 @@ async fn write(
         bar.finish();
         let written = written?;
         view.exported.push(ExportedView {
-            point: name_of(found),
+            point: found.point.id().to_string(),
             file: written.path,
             bytes: written.bytes,
             bundles: written.bundles,
@@ -220,10 +221,6 @@ async fn write(
     Ok(())
 }
 
-fn name_of(found: &OfflineBackup) -> String {
-    format!("{}@{}", found.point.cluster_name, found.point.sequence)
-}
-
 impl From<&OfflineBackup> for IncompleteView {
     fn from(found: &OfflineBackup) -> Self {
         let committed = LogTime::from_millis(found.point.committed_ms);
@@ -234,7 +231,7 @@ impl From<&OfflineBackup> for IncompleteView {
             what: lack.what,
         });
         Self {
-            point: name_of(found),
+            point: found.point.id().to_string(),
             proved: found.proved,
             committed: datetime::rfc3339(committed),
             committed_ms: committed.as_millis(),

@@ -8,10 +8,9 @@ use backup::progress::{NoProgress, Progress};
 use backup::store::BackupSelector;
 use futures::{StreamExt, stream};
 use proto::v1;
-use proto_types::Code;
+use proto_types::{BackupId, Code};
 use serde::Serialize;
 
-use super::store::reader::backup_id;
 use super::{
     BackupKey, BackupLocation, BackupView, LocatedBackup, Repository, open_export_file,
     require_intact,
@@ -172,7 +171,7 @@ async fn verify_located(
 
 /// Decrypts the snapshots of auto-unsealed Vaults, if the session has a seal key.
 async fn verify_vault_snapshots(opened: &backup::OpenedBackup, session: &Session) -> Result<()> {
-    let id = backup_id(opened.info());
+    let id = opened.info().id().to_string();
     let decrypted = source_vault::verify_with_seal(opened).await;
     match decrypted.map_err(|error| Error::new(error.code, format!("{id}: {}", error.message)))? {
         None => {}
@@ -213,13 +212,13 @@ async fn verify_cluster(
 ) -> ClusterVerification {
     let name = &cluster.name;
     let mut backup =
-        (cluster.head_sequence > 0).then(|| format!("{name}@{}", cluster.head_sequence));
+        (cluster.head_sequence > 0).then(|| BackupId::new(name, cluster.head_sequence).to_string());
     let checked = async {
         if backup.is_none() {
             return Err(Error::new(Code::PointNotFound, "no backups yet"));
         }
         let found = repository.locate(name, BackupSelector::Newest, v1::ReadPurpose::Read).await?;
-        backup = Some(backup_id(found.store.backup()));
+        backup = Some(found.store.backup().id().to_string());
         verify_located(found, keys, Arc::new(NoProgress), session).await
     }
     .await;

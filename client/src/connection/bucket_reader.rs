@@ -16,7 +16,7 @@ use proto::ApiError;
 use proto::detail::BUCKET_URL;
 use proto::env::Env;
 use proto::messages::record_signature::SignedRecord;
-use proto_types::{BundleId, ClusterId, Code, FleetId, LogTime};
+use proto_types::{BackupId, BundleId, ClusterId, Code, FleetId, LogTime};
 use serde::Deserialize;
 use storage_bucket::{Bucket, BucketError, bundle_objects};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -140,7 +140,8 @@ impl BucketReader {
         let damaged = damaged.map(|record| format!("{CATALOG}/{record} cannot be read"));
         let unlisted = self.listing.unlisted().iter().filter(|(id, _)| is_selected(id));
         let unlisted = unlisted.map(|(id, sequence)| {
-            format!("{}@{sequence} has no catalog record", plain(name(id).unwrap_or_default()))
+            let backup = BackupId::new(&plain(name(id).unwrap_or_default()), *sequence);
+            format!("{backup} has no catalog record")
         });
         let causes: Vec<String> = damaged.chain(unlisted).collect();
         if causes.is_empty() {

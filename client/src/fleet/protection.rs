@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use coordinator_core::PROTECTION_LEVEL;
 use proto::v1;
-use proto_types::DrillDepth;
+use proto_types::{BackupId, DrillDepth};
 use serde::Serialize;
 
 use crate::datetime::format_millis;
@@ -90,7 +90,7 @@ impl LastDrillView {
         let result = drill.result.as_ref()?;
         let depth = DrillDepth::ALL.into_iter().find(|depth| *depth as i32 == result.depth);
         Some(Self {
-            point: format!("{cluster}@{}", result.sequence),
+            point: BackupId::new(cluster, result.sequence).to_string(),
             passed: result.error.is_empty(),
             error: Some(result.error.clone()).filter(|error| !error.is_empty()),
             depth: depth.map_or("unknown", DrillDepth::as_str),

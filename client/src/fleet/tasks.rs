@@ -6,7 +6,7 @@ use std::time::Duration;
 use backup::text::escape::plain;
 use proto::v1::tasks_client::TasksClient;
 use proto::v1::{self, TaskRunState};
-use proto_types::{Code, LogTime, Sequence};
+use proto_types::{BackupId, Code, LogTime, Sequence};
 use serde::Serialize;
 
 use crate::datetime::rfc3339;
@@ -80,7 +80,7 @@ impl From<v1::TaskRun> for TaskRunView {
                 TaskRunState::Unsupported => "unsupported",
             },
             updated: rfc3339(LogTime::from_millis(run.updated_ms)),
-            point: (run.sequence > 0).then(|| format!("{cluster}@{}", run.sequence)),
+            point: (run.sequence > 0).then(|| BackupId::new(&cluster, run.sequence).to_string()),
             error: (!run.error.is_empty()).then(|| plain(&run.error)),
             agent_offline: run.agent_offline,
             cluster,

@@ -15,7 +15,7 @@ use proto::identity::{Principal, Role};
 use proto::tls::TlsMaterial;
 use proto::v1::tasks_client::TasksClient;
 use proto::v1::{self, ReadPurpose};
-use proto_types::{Code, DrillDepth, DrillResult, count};
+use proto_types::{BackupId, Code, DrillDepth, DrillResult, count};
 use serde::Serialize;
 use source_kubernetes::KubeConnection;
 use source_kubernetes::restore::ScratchCluster;
@@ -41,7 +41,7 @@ pub struct DrillRecordView {
 impl DrillRecordView {
     fn of(cluster: &str, result: &DrillResult) -> Self {
         Self {
-            point: format!("{}@{}", plain(cluster), result.sequence),
+            point: BackupId::new(&plain(cluster), result.sequence).to_string(),
             passed: result.has_passed(),
             depth: result.depth.as_str(),
             items: result.items,
@@ -113,7 +113,7 @@ struct RestoreDrillOutcome {
 }
 
 impl Client {
-    /// Returns the record of the agent's drill of the backup `backup` that was recorded at `time`
+    /// Returns the record of the agent's drill of `backup` that was recorded at `time`
     /// (RFC 3339), if the coordinators still have it.
     #[proto::boxed]
     pub async fn find_agent_drill(
@@ -121,7 +121,7 @@ impl Client {
         backup: &str,
         time: &str,
     ) -> Result<Option<DrillRecordView>> {
-        let cluster = backup.split('@').next().unwrap_or_default();
+        let cluster = BackupId::cluster_of(backup);
         let drills = self.recent_drills(cluster).await?.into_iter().rev();
         let drills =
             drills.filter(|it| it.user.is_empty() && format_millis(it.recorded_ms) == time);

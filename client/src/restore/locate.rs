@@ -5,7 +5,7 @@ use backup::store::RecencyClaim;
 use backup::text::escape::plain;
 use jiff::tz::TimeZone;
 use proto::v1::ReadPurpose;
-use proto_types::{Code, LogTime};
+use proto_types::{BackupId, Code, LogTime};
 
 use super::RestoreContext;
 use crate::backup::formats::server_file::ServerFile;
@@ -43,10 +43,8 @@ fn warn_if_renumbered(found: &LocatedBackup, context: &RestoreContext<'_>) {
     let info = found.store.backup();
     if let Some(original) = info.original_sequence {
         context.session.observer().warn(&format!(
-            "{}@{} was taken at {} as backup {original}, and was renumbered to merge two \
-             histories",
-            plain(&info.cluster_name),
-            info.sequence,
+            "{} was taken at {} as backup {original}, and was renumbered to merge two histories",
+            plain(&info.id().to_string()),
             datetime::local(info.taken_ms, &TimeZone::system())
         ));
     }
@@ -56,7 +54,8 @@ fn warn_if_renumbered(found: &LocatedBackup, context: &RestoreContext<'_>) {
 async fn oldest_backup_hint(cluster: &str, context: &RestoreContext<'_>) -> Option<String> {
     let first = context.session.repository().ok()?.backups(cluster).await.ok()?.pop()?;
     let committed = datetime::local(LogTime::from_millis(first.committed_ms), &TimeZone::system());
-    let hint = context.observer.how_to_select(&format!("{}@{}", plain(cluster), first.sequence));
+    let hint =
+        context.observer.how_to_select(&BackupId::new(&plain(cluster), first.sequence).to_string());
     Some(format!("the oldest backup was committed at {committed}: {hint}"))
 }
 

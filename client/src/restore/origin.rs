@@ -9,7 +9,6 @@ use proto_types::Code;
 
 use super::{RestoreContext, RestoreMode};
 use crate::backup::items::targets::has_server;
-use crate::backup::store::reader::backup_id;
 use crate::{Error, Result};
 
 /// Compares the backup's signer with the fingerprint that the user confirms. Fails if they differ, or
@@ -20,7 +19,7 @@ pub(super) fn confirm(context: &RestoreContext<'_>, opened: &mut OpenedBackup) -
         && context.request.mode == RestoreMode::Apply
         && has_server(&context.request.targets)
         && opened.origin() != BundleOrigin::Proven;
-    let (backup, signer) = (plain(&backup_id(opened.info())), opened.signer().fingerprint());
+    let (backup, signer) = (plain(&opened.info().id().to_string()), opened.signer().fingerprint());
     match context.observer.confirmed_fingerprint(opened, is_required)? {
         Some(given) if !opened.confirm_signer(given) => Err(Error::new(
             Code::WrongKey,

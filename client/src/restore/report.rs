@@ -19,7 +19,6 @@ use super::selection::terminating;
 use super::{CompleteBackup, HeldBackup, RestoreContext, UndoCommand, locate};
 use crate::backup::TrustView;
 use crate::backup::items::targets::has_directory;
-use crate::backup::store::reader::backup_id;
 use crate::datetime;
 use crate::restore::agent_reinstall::AgentInstallView;
 
@@ -78,13 +77,13 @@ impl RestoreReport {
     ) -> Self {
         let (info, request, plan) = (opened.info(), &context.request, &outcome.plan);
         let is_dry_run = request.mode != RestoreMode::Apply;
-        let asked = RestoreOutputOptions { is_dry_run, on_conflict: request.on_conflict };
+        let output = RestoreOutputOptions { is_dry_run, on_conflict: request.on_conflict };
         let agent = plan.parts().find_map(|part| part.missing_agent()).filter(|_| !is_dry_run);
         let agent = agent.map(|agent| {
             AgentInstallView::new(&info.cluster_name, agent, &context.observer.repeated_args())
         });
         Self {
-            point: backup_id(info),
+            point: info.id().to_string(),
             at: locate::asked_at(opened),
             committed: datetime::rfc3339(info.committed_ms),
             taken: datetime::rfc3339(info.taken_ms),
@@ -102,7 +101,7 @@ impl RestoreReport {
             targets: TargetsView::of(
                 plan,
                 &outcome.outputs,
-                asked,
+                output,
                 has_directory(&request.targets),
             ),
         }
@@ -277,13 +276,13 @@ impl TargetsView {
     pub fn of(
         plan: &RestorePlan<'_>,
         output: &[RestoreTargetOutput],
-        asked: RestoreOutputOptions,
+        options: RestoreOutputOptions,
         has_directory: bool,
     ) -> Self {
         let is_directory = has_directory && plan.parts().len() == 1;
         let mut targets = Vec::new();
         for ((part, validation), output) in plan.validated_parts().zip(output) {
-            targets.push(TargetView::of(part, validation, output, asked, is_directory));
+            targets.push(TargetView::of(part, validation, output, options, is_directory));
         }
         match (targets.pop(), targets.is_empty(), output.first()) {
             (Some(one), true, Some(output)) if is_directory => {
@@ -304,7 +303,7 @@ impl TargetView {
         part: &dyn TargetRestore,
         validation: &PlanValidation,
         output: &RestoreTargetOutput,
-        asked: RestoreOutputOptions,
+        options: RestoreOutputOptions,
         by_word: bool,
     ) -> Self {
         let reason = |text: &str, cause: Option<&'static str>| match cause {
@@ -340,13 +339,13 @@ impl TargetView {
             totals: PlanTotals::of(part.planned()),
             warnings: part.warnings(),
             rules: part.applied_rules(),
-            not_validated: validation.unvalidated_reason.clone().filter(|_| asked.is_dry_run),
+            not_validated: validation.unvalidated_reason.clone().filter(|_| options.is_dry_run),
             extras: part
                 .extras()
                 .into_iter()
                 .map(|extra| ExtraView::of(extra, validation))
                 .collect(),
-            plan: asked.is_dry_run.then(|| part.planned().map(item).collect()),
+            plan: options.is_dry_run.then(|| part.planned().map(item).collect()),
             diff: output.differences.as_ref().map(|all| all.iter().map(difference).collect()),
             report: output.report.as_ref().map(ReportView::of),
         }

@@ -1,6 +1,7 @@
 //! Completes the commands in a finding's remedy, for the CLI and for notifications.
 
 use proto::v1;
+use proto_types::BackupId;
 use proto_types::shell::quoted;
 
 /// The words after which `NAME` is the finding's cluster.
@@ -51,7 +52,8 @@ pub fn completed_remedy(finding: &v1::Finding) -> String {
     }
     // Older agents leave these commands open. The oldest held backup precedes all of their losses.
     if let Some(held) = finding.held_points.iter().min() {
-        let (backup, source) = (quoted(&format!("{cluster}@{held}")), &finding.subject);
+        let (backup, source) =
+            (quoted(&BackupId::new(cluster, *held).to_string()), &finding.subject);
         let source =
             if source.is_empty() { String::new() } else { format!(" --source {}", quoted(source)) };
         let restore = format!("restore --backup {backup}{source} --to restored-{cluster}-{held}`");

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::io::{self, BufReader, Read, Seek, SeekFrom};
 
 use coordinator_core::{State, codec};
-use proto_types::{BundleId, Sha256};
+use proto_types::{BackupId, BundleId, Sha256};
 
 use super::container::parity::ParityCorrectingReader;
 use super::reader::{
@@ -50,7 +50,9 @@ impl RestorableSnapshot {
             let backups = state.backups(&cluster.id);
             let needs = |backup: &&_| state.bundles_of(backup).any(|(id, _)| bundles.contains(id));
             let backups = backups.filter(needs);
-            names.extend(backups.map(|backup| format!("{}@{}", cluster.name, backup.sequence)));
+            names.extend(
+                backups.map(|backup| BackupId::new(&cluster.name, backup.sequence).to_string()),
+            );
         }
         names
     }

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use coordinator_core::finding_kinds::{BUNDLES_ABSENT, BUNDLES_UNREADABLE};
 use coordinator_core::limits::FINDINGS_PER_SCOPE_MAX;
 use coordinator_core::{BundleRow, Cluster, Command, Finding, FindingHandle, FindingScope, State};
-use proto_types::{BundleId, ClusterId, Severity, count};
+use proto_types::{BackupId, BundleId, ClusterId, Severity, count};
 
 /// Maximum number of backups that the finding lists.
 const LISTED_BACKUPS_MAX: usize = 10;
@@ -103,7 +103,7 @@ pub(crate) fn unreadable_findings(state: &State) -> Vec<Command> {
 fn affected_backups(state: &State, cluster: &Cluster, bundles: &BTreeSet<BundleId>) -> Vec<String> {
     let backups = state.backups(&cluster.id).rev();
     let affected = backups.filter(|backup| backup.needs.iter().any(|id| bundles.contains(id)));
-    affected.map(|backup| format!("{}@{}", cluster.name, backup.sequence)).collect()
+    affected.map(|backup| BackupId::new(&cluster.name, backup.sequence).to_string()).collect()
 }
 
 /// Formats the first few backup IDs, followed by the number of remaining ones.

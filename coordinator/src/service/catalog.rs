@@ -8,7 +8,7 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use proto::v1::catalog_server::Catalog;
 use proto::{ApiError, v1};
-use proto_types::{Code, LeaseId, LogIndex, LogTime, Sequence};
+use proto_types::{BackupId, Code, LeaseId, LogIndex, LogTime, Sequence};
 use tonic::{Request, Status};
 
 use super::ServiceContext;
@@ -31,12 +31,12 @@ fn backup_not_found(cluster: &str, what: &str) -> ApiError {
     ApiError::new(Code::PointNotFound, message)
 }
 
-fn page_size(asked: u64) -> usize {
+fn page_size(requested: u64) -> usize {
     /// Maximum page size. A backup without its bundle list takes about 400 bytes.
     const PAGE_SIZE_MAX: usize = 1000;
-    match usize::try_from(asked) {
+    match usize::try_from(requested) {
         Ok(0) | Err(_) => PAGE_SIZE_MAX,
-        Ok(asked) => asked.min(PAGE_SIZE_MAX),
+        Ok(requested) => requested.min(PAGE_SIZE_MAX),
     }
 }
 
@@ -46,10 +46,10 @@ fn page_token(token: &str) -> Result<Option<(u32, LogIndex)>, ApiError> {
     if token.is_empty() {
         return Ok(None);
     }
-    let place = token.split_once('.').and_then(|(generation, index)| {
+    let index = token.split_once('.').and_then(|(generation, index)| {
         Some((generation.parse().ok()?, index.parse().map(LogIndex::new).ok()?))
     });
-    place.map(Some).ok_or_else(|| {
+    index.map(Some).ok_or_else(|| {
         convert::invalid("page_token: pass the next_page_token of the previous page, unchanged")
     })
 }
@@ -229,7 +229,7 @@ impl CatalogService {
         };
         let name = &cluster.name;
         let instead = found.map_or(String::new(), |row| {
-            format!(", or select the older backup by its ID, {name}@{}", row.sequence)
+            format!(", or select the older backup by its ID, {}", BackupId::new(name, row.sequence))
         });
         let message = format!(
             "the bucket has a newer backup of cluster {name:?} than the coordinators know, because \

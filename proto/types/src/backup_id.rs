@@ -14,6 +14,18 @@ pub struct BackupId {
     pub sequence: Sequence,
 }
 
+impl BackupId {
+    /// Creates an ID. The cluster's name is not validated.
+    pub fn new(cluster: &str, sequence: impl Into<Sequence>) -> Self {
+        Self { cluster: cluster.to_owned(), sequence: sequence.into() }
+    }
+
+    /// Returns the cluster that a backup ID or a cluster name refers to, without validating it.
+    pub fn cluster_of(text: &str) -> &str {
+        text.split_once('@').map_or(text, |(cluster, _)| cluster)
+    }
+}
+
 /// The error for an invalid backup ID or cluster name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BackupIdError {
@@ -63,8 +75,9 @@ mod tests {
 
     #[test]
     fn backup_ids_round_trip_and_reject_invalid_input() {
-        let name: BackupId = "prod-eu@12".parse().unwrap();
-        assert_eq!(name.to_string(), "prod-eu@12");
+        assert_eq!("prod-eu@12".parse(), Ok(BackupId::new("prod-eu", 12)));
+        assert_eq!(BackupId::new("prod-eu", 12).to_string(), "prod-eu@12");
+        assert_eq!(["prod@12", "prod@", "prod"].map(BackupId::cluster_of), ["prod"; 3]);
         for bad in ["", "prod", "prod@", "prod@x", "@1", "Prod@1", "-a@1", "a.b@1"] {
             assert!(bad.parse::<BackupId>().is_err(), "{bad}");
         }

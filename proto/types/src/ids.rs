@@ -223,6 +223,13 @@ number_id!(
     /// A backup's number within its cluster. Numbers start at 1 and are consecutive.
     Sequence, u64, "sequence"
 );
+
+impl From<u64> for Sequence {
+    fn from(number: u64) -> Self {
+        Self(number)
+    }
+}
+
 number_id!(
     /// The generation number of a key.
     Generation, u32, "generation"

@@ -94,7 +94,7 @@ impl<'p> BackedUpSource<'p> {
         match self.backup.is_safety_file() {
             true => "--from SAFETY_FILE".to_owned(),
             false if info.is_server_file() => "--from FILE".to_owned(),
-            false => format!("{}@{}", info.cluster_name, info.sequence),
+            false => info.id().to_string(),
         }
     }
 
@@ -147,8 +147,8 @@ impl<'p> BackedUpSource<'p> {
     /// Reads one of the source's small files.
     #[proto::boxed]
     pub async fn file(&self, name: &str) -> Result<Option<Zeroizing<Vec<u8>>>, RestoreError> {
-        let Some((place, _)) = self.item(name) else { return Ok(None) };
-        Ok(contents(self.backup, &[place]).await?.remove(&place))
+        let Some((index, _)) = self.item(name) else { return Ok(None) };
+        Ok(contents(self.backup, &[index]).await?.remove(&index))
     }
 
     /// Returns the token with which the snapshot was taken.

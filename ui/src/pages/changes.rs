@@ -7,6 +7,7 @@ use client::backup::{
 };
 use client::datetime::{BEFORE_DELETION, TimeArgumentUsage};
 use client::{Error, Result};
+use proto_types::BackupId;
 
 use super::history;
 use crate::activity::ActivitySnapshot;
@@ -39,10 +40,8 @@ struct ChangesPage<'a> {
 
 fn history_url(group: &GroupView, change: &ChangeView) -> String {
     let path = if change.path == "." { "" } else { &change.path };
-    let (cluster, id) = (
-        change.point.split('@').next().unwrap_or_default(),
-        ItemId::new(&group.source, path.as_bytes()),
-    );
+    let cluster = BackupId::cluster_of(&change.point);
+    let id = ItemId::new(&group.source, path.as_bytes());
     format!("{}&new={}", history::url(cluster, &id), change.point)
 }
 

@@ -10,6 +10,7 @@ use client::backup::{BackupLocation, BackupRef};
 use client::datetime::{self, BEFORE_DELETION, TimeArgumentUsage};
 use client::restore::{KubeContext, before_deletion, before_loss, list_contexts};
 use client::{Error, Observer, Result};
+use proto_types::BackupId;
 
 use crate::layout::{IN_PROGRESS, Reply};
 use crate::params::Params;
@@ -90,7 +91,7 @@ pub(crate) async fn form(request: &PageRequest) -> Result<Reply> {
         .or_else(|| contexts.iter().find(|it| it.name == cluster))
         .or_else(|| contexts.iter().find(|it| it.is_current));
     let backup = match BackupRef::parse(query.get("at")) {
-        Ok(BackupRef { sequence: Some(number), .. }) => format!("{cluster}@{}", number.get()),
+        Ok(BackupRef { sequence: Some(number), .. }) => BackupId::new(cluster, number).to_string(),
         _ => cluster.to_owned(),
     };
     let target = match query.text("target") {
@@ -190,7 +191,7 @@ async fn find_before_deletion(
     });
     let found = search.await??;
     let reason = found.reason.split_once(": ").map_or(found.reason.as_str(), |parts| parts.1);
-    let backup = format!("{}@{}", found.cluster, found.sequence.get());
+    let backup = BackupId::new(&found.cluster, found.sequence).to_string();
     request.activity.note(&format!("{backup} was chosen because {reason}"));
     found.warnings.iter().for_each(|warning| request.activity.warn(warning));
     Ok(BackupSelector::Sequence(found.sequence))

@@ -9,7 +9,7 @@ use backup::source::loss_scope::{LossScope, NAMESPACE_KIND};
 use backup::source::source_finding_kinds as kinds;
 use proto::v1;
 use proto_types::shell::quoted;
-use proto_types::{FindingKind, count};
+use proto_types::{BackupId, FindingKind, count};
 use serde::{Deserialize, Serialize};
 
 use super::burst::GAP_MILLIS;
@@ -217,7 +217,7 @@ impl LossIncident {
     }
 
     fn mass_loss_message(&self, context: &FindingContext<'_>) -> String {
-        let held = self.backups.iter().map(|it| format!("{}@{it}", context.cluster));
+        let held = self.backups.iter().map(|it| BackupId::new(context.cluster, *it).to_string());
         let held: Vec<String> = held.collect();
         let backups = match (self.is_pruned, &held[..]) {
             (false, [last_good, ..]) => format!("the last good backup is {last_good}"),
@@ -241,7 +241,8 @@ impl LossIncident {
         let FindingContext { cluster, source, .. } = context;
         if self.id == 0 {
             let (source, to) = (quoted(source), format!("restored-{cluster}-{last_good}"));
-            return format!("--backup {cluster}@{last_good} --source {source} --to {to}");
+            let backup = BackupId::new(cluster, last_good);
+            return format!("--backup {backup} --source {source} --to {to}");
         }
         let kind = sources::kind_named(&self.scope.source_kind);
         let target = match kind.and_then(|kind| kind.loss.target_flag) {

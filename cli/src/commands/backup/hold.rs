@@ -6,7 +6,6 @@ use client::Result;
 use client::datetime::TimeArgumentUsage;
 use proto_types::BackupId;
 
-use crate::commands::flags::key_args::backup_id;
 use crate::commands::flags::selector::ClusterArgs;
 use crate::context::Context;
 use crate::views;
@@ -20,7 +19,7 @@ use crate::views;
   strongroom backup hold harbour@12 --until 2030-06-30")]
 pub struct HoldArgs {
     /// The backup ID, such as harbour@12
-    #[arg(id = "point", value_name = "CLUSTER@NUMBER", value_parser = backup_id)]
+    #[arg(id = "point", value_name = "CLUSTER@NUMBER")]
     pub backup: BackupId,
     /// A duration such as 90d, or the last day of the hold, such as 2027-06-30. The maximum is
     /// ten years

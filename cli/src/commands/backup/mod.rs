@@ -21,7 +21,6 @@ use client::{Error, Result};
 use proto_types::{BackupId, ByteCount};
 
 use super::flags::bucket_args::BucketArgs;
-use super::flags::key_args::backup_id;
 use crate::commands::flags::selector::ClusterArgs;
 use crate::context::Context;
 use crate::output::count;
@@ -93,7 +92,6 @@ pub struct ExportArgs {
     /// The backup ID; the same as the positional argument
     #[arg(id = "point", long = "backup", alias = "point",
         value_name = "CLUSTER@NUMBER",
-        value_parser = backup_id,
         required_unless_present_any = ["offline", "cluster", "cluster_name"],
         conflicts_with_all = ["cluster", "cluster_name"]
     )]
@@ -169,7 +167,8 @@ async fn export(mut arguments: ExportArgs, context: &Context) -> Result<()> {
             ))
             .with_remedy("pass only the cluster name, or remove the flag"));
         }
-        arguments.backup = Some(backup_id(&backup).map_err(Error::usage)?);
+        arguments.backup =
+            Some(backup.parse::<BackupId>().map_err(|it| Error::usage(it.to_string()))?);
     }
     if let Some(directory) = &arguments.offline {
         return offline::export(directory, &arguments, context).await;

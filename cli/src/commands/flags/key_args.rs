@@ -7,7 +7,6 @@ use clap::Args;
 use client::backup::BackupKey;
 use client::keyring::recovery::LoadedRecoveryKey;
 use client::{Error, Result};
-use proto_types::BackupId;
 
 use crate::context::Context;
 use crate::terminal::identity::IDENTITY_FLAG;
@@ -137,9 +136,4 @@ impl OptionalKeyArgs {
 pub(crate) fn personal_key(context: &Context) -> Result<BackupKey> {
     let key = context.session.personal_key(prompt::passphrase)?.ok_or_else(BackupKey::missing)?;
     BackupKey::from_personal_key(&context.session, key)
-}
-
-/// Value parser for `CLUSTER@NUMBER`.
-pub(crate) fn backup_id(text: &str) -> std::result::Result<BackupId, String> {
-    text.parse().map_err(|error: proto_types::BackupIdError| error.to_string())
 }

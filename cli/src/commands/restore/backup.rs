@@ -55,14 +55,14 @@ pub(super) async fn selection(
         let selector = at.as_ref().map_or(BackupSelector::Newest, |at| BackupSelector::At(at.time));
         return Ok(BackupLocation::Fleet { cluster, selector, at });
     };
-    let of = |cluster, sequence| BackupLocation::Fleet {
+    let location = |cluster, sequence| BackupLocation::Fleet {
         cluster,
         selector: BackupSelector::Sequence(sequence),
         at: None,
     };
     if let Ok(sequence) = backup.parse::<Sequence>() {
         let cluster = arguments.cluster.clone().ok_or_else(missing)?;
-        return Ok(of(cluster, sequence));
+        return Ok(location(cluster, sequence));
     }
     let name: BackupId = backup
         .parse()
@@ -72,7 +72,7 @@ pub(super) async fn selection(
             "backup {backup} does not belong to cluster {cluster}: omit --cluster, or pass a \
              backup ID of that cluster"
         ))),
-        _ => Ok(of(name.cluster, name.sequence)),
+        _ => Ok(location(name.cluster, name.sequence)),
     }
 }
 
@@ -116,7 +116,7 @@ fn can_ask(context: &Context) -> bool {
 /// Asks which of several deletions to undo, and returns the backup from before it.
 fn choose_deletion(found: &BackupBeforeDeletion) -> Result<Sequence> {
     let options = found.alternatives.iter().map(|(sequence, description)| {
-        format!("restore {}@{sequence}: {description}", found.cluster)
+        format!("restore {}: {description}", BackupId::new(&found.cluster, *sequence))
     });
     let question = "The selection was deleted more than once. Which deletion do you want to undo?";
     Ok(found.alternatives[prompt::choose(question, &options.collect::<Vec<_>>())?].0)
@@ -163,9 +163,8 @@ fn backup_head(info: &BackupInfo, safety_file: bool, zone: &TimeZone, now: LogTi
     }
     let what = if safety_file { "safety file from the restore of" } else { "backup" };
     let mut text = format!(
-        "{what} {}@{}, committed {} ({} ago), taken {} by the agent's clock, {}\n",
-        plain(&info.cluster_name),
-        info.sequence,
+        "{what} {}, committed {} ({} ago), taken {} by the agent's clock, {}\n",
+        plain(&info.id().to_string()),
         datetime::local(info.committed_ms, zone),
         datetime::age(info.committed_ms, LogTime::max(now, info.committed_ms)),
         datetime::local(info.taken_ms, zone),

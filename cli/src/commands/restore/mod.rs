@@ -27,7 +27,7 @@ use client::restore::{
     RestoreWrites, UndoCommand, WriteLog,
 };
 use client::{Error, Result};
-use proto_types::KeyFingerprint;
+use proto_types::{BackupId, KeyFingerprint};
 use source_kubernetes::restore::ObjectReference;
 
 use self::consul::ConsulArgs;
@@ -320,7 +320,7 @@ impl RestoreObserver for RestorePrinter<'_> {
     }
 
     fn finished(&self, report: &RestoreReport, outcome: &RestoreOutcome<'_>) -> Result<()> {
-        let asked = RestoreOutputOptions {
+        let output = RestoreOutputOptions {
             is_dry_run: self.arguments.dry_run || self.arguments.diff,
             on_conflict: self.arguments.on_conflict.into(),
         };
@@ -330,9 +330,9 @@ impl RestoreObserver for RestorePrinter<'_> {
                 .note("`strongroom undo` is not available for this restore: HOME is not set");
         }
         self.context.screen.show(report, |report| {
-            end_lines(&report.point, &outcome.plan, &outcome.outputs, asked)
+            end_lines(&report.point, &outcome.plan, &outcome.outputs, output)
                 + &report.undo.as_ref().map(|undo| undo.instruction() + "\n").unwrap_or_default()
-                + &missing_data_lines(&outcome.plan, &outcome.outputs, asked)
+                + &missing_data_lines(&outcome.plan, &outcome.outputs, output)
                 + &report.agent.as_ref().map(agent_lines).unwrap_or_default()
         })
     }
@@ -379,7 +379,7 @@ impl RestoreObserver for RestorePrinter<'_> {
 
     fn before_deletion_command(&self, id: &str) -> String {
         self.has_offer.set(true);
-        let cluster = id.split('@').next().unwrap_or(id);
+        let cluster = BackupId::cluster_of(id);
         self.command_with(&format!("--cluster {cluster} --at {BEFORE_DELETION}"))
     }
 }

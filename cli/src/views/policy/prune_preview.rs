@@ -5,7 +5,7 @@ use client::fleet::policies::views::{
     ClusterVerdictView, EffectiveRetentionView, RuleView, VerdictsView,
 };
 use jiff::tz::TimeZone;
-use proto_types::{LogTime, count};
+use proto_types::{BackupId, LogTime, count};
 
 use super::{labels_text, limit_line, rules_text};
 use crate::output::TextTable;
@@ -72,7 +72,7 @@ impl ClusterVerdictText for ClusterVerdictView {
         let mut rows = TextTable::new(&["BACKUP", "COMMITTED", "ACTION", "REASON"]);
         for backup in &self.verdicts {
             rows.push([
-                format!("{}@{}", self.cluster, backup.sequence),
+                BackupId::new(&self.cluster, backup.sequence).to_string(),
                 datetime::local(LogTime::from_millis(backup.committed_ms), zone),
                 if backup.stays { "keep" } else { "prune" }.to_owned(),
                 backup.reasons.join("; "),

@@ -2,7 +2,7 @@
 
 use jiff::SignedDuration;
 use jiff::tz::TimeZone;
-use proto_types::LogTime;
+use proto_types::{BackupId, LogTime};
 
 use super::entry::{EntryView, non_empty};
 use crate::datetime;
@@ -28,7 +28,9 @@ impl EntryView {
         let cluster = subject.cluster.as_ref().or(subject.cluster_id.as_ref());
         let mut parts = Vec::new();
         match (cluster, subject.sequence) {
-            (Some(cluster), Some(sequence)) => parts.push(format!("{cluster}@{sequence}")),
+            (Some(cluster), Some(sequence)) => {
+                parts.push(BackupId::new(cluster, sequence).to_string())
+            }
             (Some(cluster), None) => parts.push(cluster.clone()),
             (None, Some(sequence)) => parts.push(format!("@{sequence}")),
             (None, None) => {}

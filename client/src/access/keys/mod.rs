@@ -18,7 +18,7 @@ use bytes::Bytes;
 use proto::v1::keys_client::KeysClient;
 use proto::v1::{self, ReadPurpose};
 use proto_types::env::Random;
-use proto_types::{Code, FleetId, Sequence};
+use proto_types::{BackupId, Code, FleetId, Sequence};
 use serde::Serialize;
 
 use self::split::{NewShares, ShareHolders, SplitOptions, split_key_for};
@@ -466,9 +466,8 @@ impl Client {
                     Err(error) => {
                         view.left += 1;
                         self.observer().warn(&format!(
-                            "cannot re-encrypt the keys of {}@{}: {}",
-                            escape::plain(name),
-                            key_bundle.sequence,
+                            "cannot re-encrypt the keys of {}: {}",
+                            BackupId::new(&escape::plain(name), key_bundle.sequence),
                             error.cli_message()
                         ));
                     }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use backup::text::escape;
 use backup::{DecryptionKey, OpenedBackup};
 use proto::input_file::InputLimit;
-use proto_types::{BackupId, Code, check_cluster_name};
+use proto_types::{Code, check_cluster_name};
 use serde::Serialize;
 use zeroize::Zeroizing;
 
@@ -105,7 +105,7 @@ fn keys_of(opened: &OpenedBackup, out: &Path) -> Result<RecoveredKeyFiles> {
     check_cluster_name(&info.cluster_name).map_err(|error| {
         Error::new(Code::Damaged, format!("the backup has an invalid cluster name: {error}"))
     })?;
-    let backup = BackupId { cluster: info.cluster_name.clone(), sequence: info.sequence };
+    let backup = info.id();
     let directory = out.join(backup.to_string());
     let keyring = opened.keyring();
     let current = keyring.kek_generation();

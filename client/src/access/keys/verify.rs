@@ -72,7 +72,7 @@ async fn open_export(
         set,
         fleet_id: info.fleet.to_string(),
         cluster_id: info.cluster.to_string(),
-        point: Some(format!("{}@{}", info.cluster_name, info.sequence)),
+        point: Some(info.id().to_string()),
         key_bundle: info.key_bundle.to_string(),
         signer: opened.signer().fingerprint().to_string(),
         keks: opened.keyring().keks().count(),

@@ -11,7 +11,7 @@ use backup::items::secret_objects::helm_revision;
 use backup::text::stored_text;
 use bundle::{Completeness, ItemKind};
 use jiff::tz::TimeZone;
-use proto_types::{LogTime, Sequence};
+use proto_types::{BackupId, LogTime, Sequence};
 use serde::Serialize;
 use sources::history::Timeline;
 
@@ -71,7 +71,7 @@ impl NamespaceDeletionView {
         zone: &TimeZone,
     ) -> Self {
         let (item, (after, at)) = (deletion.namespace, timeline.time_of(deletion.first));
-        let info = |place: usize| &timeline.backups[place].info;
+        let info = |index: usize| &timeline.backups[index].info;
         Self {
             cluster: cluster.to_owned(),
             name: deletion.name.clone(),
@@ -79,7 +79,7 @@ impl NamespaceDeletionView {
             at,
             at_local: format_time_range(after, at, zone),
             objects: deletion.objects,
-            last_point: last_good.map(|sequence| format!("{cluster}@{sequence}")),
+            last_point: last_good.map(|sequence| BackupId::new(cluster, sequence).to_string()),
             restore_args: targets::namespace_args(&deletion.name, item, info(deletion.first + 1)),
         }
     }
@@ -158,7 +158,7 @@ impl ItemRestoreView {
         Some(Self {
             cluster: (*cluster).to_owned(),
             last_point: (!targets::is_deleted(item))
-                .then(|| format!("{cluster}@{}", info.sequence)),
+                .then(|| BackupId::new(cluster, info.sequence).to_string()),
             restore_args: targets::item_args(item, info, item.kind == ItemKind::Record, false),
         })
     }
@@ -258,7 +258,7 @@ fn events<'e>(
     let timeline = &answer.timeline;
     timeline.steps.iter().zip(&answer.rendered).flat_map(move |(step, rendered)| {
         let backups =
-            [step.newer + 1, step.newer].map(|place| timeline.backups[place].info.sequence);
+            [step.newer + 1, step.newer].map(|index| timeline.backups[index].info.sequence);
         let (after, at) = timeline.time_of(step.newer);
         step.pairs.iter().zip(rendered).filter_map(move |(pair, rendered)| {
             let is_as_before =
@@ -292,14 +292,15 @@ impl GroupView {
         let burst = |events: &ChangeBurst<'_>| {
             let (newest, oldest) = (&events[0], &events[events.len() - 1]);
             let (cluster, [first, last]) =
-                (newest.cluster, [oldest, newest].map(|of| datetime::local(of.at, zone)));
+                (newest.cluster, [oldest, newest].map(|event| datetime::local(event.at, zone)));
             BurstView {
                 cluster: cluster.to_owned(),
-                old_point: format!(
-                    "{cluster}@{}",
-                    events.iter().map(|it| it.backups[0]).fold(oldest.backups[0], Sequence::min)
-                ),
-                new_point: format!("{cluster}@{}", newest.backups[1]),
+                old_point: BackupId::new(
+                    cluster,
+                    events.iter().map(|it| it.backups[0]).fold(oldest.backups[0], Sequence::min),
+                )
+                .to_string(),
+                new_point: BackupId::new(cluster, newest.backups[1]).to_string(),
                 first_at: datetime::rfc3339(oldest.at),
                 last_at: datetime::rfc3339(newest.at),
                 after: oldest.after.map(datetime::rfc3339),
@@ -314,7 +315,7 @@ impl GroupView {
             path: path_of(&event.pair.item),
             kind: item_kind_name(event.pair.item.kind),
             change: event.change,
-            point: format!("{}@{}", event.cluster, event.backups[1]),
+            point: BackupId::new(event.cluster, event.backups[1]).to_string(),
             at: datetime::rfc3339(event.at),
             after: event.after.map(datetime::rfc3339),
             said: format_time_range(event.after, event.at, zone),
@@ -390,7 +391,7 @@ impl ClusterChangesView {
             }
         };
         let unread = answer.unread.iter().map(|(sequence, reason)| UnreadView {
-            point: format!("{cluster}@{sequence}"),
+            point: BackupId::new(cluster, *sequence).to_string(),
             reason: reason.clone(),
         });
         Self {
@@ -413,13 +414,17 @@ fn notes(
     zone: &TimeZone,
 ) -> Vec<String> {
     let backups = &timeline.backups;
-    let name = |place: usize| {
-        let info = &backups[place].info;
-        format!("{cluster}@{} ({})", info.sequence, datetime::local(info.committed_ms, zone))
+    let name = |index: usize| {
+        let info = &backups[index].info;
+        format!(
+            "{} ({})",
+            BackupId::new(cluster, info.sequence),
+            datetime::local(info.committed_ms, zone)
+        )
     };
     let mut notes: Vec<String> = removed
         .iter()
-        .map(|gone| format!("{cluster}@{gone} was pruned during the search"))
+        .map(|gone| format!("{} was pruned during the search", BackupId::new(cluster, *gone)))
         .collect();
     let Some(oldest) = backups.len().checked_sub(1) else { return notes };
     let gaps =

@@ -8,7 +8,6 @@ use serde::Serialize;
 use sources::history::BackupDiff;
 
 use crate::backup::items::filter::ObjectSelection;
-use crate::backup::store::reader::backup_id;
 use crate::backup::{
     BackupKey, BackupRef, DiffOptions, ItemFilter, Repository, TrustView, status_word,
 };
@@ -89,7 +88,7 @@ async fn compare(
     session: &Session,
 ) -> Result<DiffView> {
     let wanted = options.items.choose(labels, &backups, session).await?;
-    let [old, new] = backups.map(|backup| backup_id(backup.info()));
+    let [old, new] = backups.map(|backup| backup.info().id().to_string());
     let mut diff = sources::history::diff(backups, &wanted, options.lines.full).await?;
     if options.lines.brief {
         diff.changed.iter_mut().for_each(|change| change.told = RenderedChange::default());

@@ -12,7 +12,7 @@ use backup::progress::NoProgress;
 use backup::store::BackupSelector;
 use backup::text::stored_text;
 use bundle::{BundleOrigin, Completeness, Item, ItemKey};
-use proto_types::{ByteCount, Sequence, count, lock};
+use proto_types::{BackupId, ByteCount, Sequence, count, lock};
 use serde::Serialize;
 use source_kubernetes::KindCatalog;
 use sources::content_search::{self, ContentMatches};
@@ -325,8 +325,9 @@ impl FindQuery<'_> {
         best.sort_by(|one, other| one.order().cmp(&other.order()));
         best.truncate(limit);
 
-        let pruned =
-            removed.iter().map(|it| format!("{cluster}@{it} was pruned during the search"));
+        let pruned = removed
+            .iter()
+            .map(|it| format!("{} was pruned during the search", BackupId::new(cluster, *it)));
         let skipped = contents.skipped.iter().map(|key| ItemId::new(&key.source, &key.path).name());
         let skipped = Some(Vec::from_iter(skipped)).filter(|it| !it.is_empty()).map(|names| {
             let (number, limit) =
@@ -337,7 +338,7 @@ impl FindQuery<'_> {
             )
         });
         let unread = unread.into_iter().map(|(sequence, reason)| UnreadView {
-            point: format!("{cluster}@{sequence}"),
+            point: BackupId::new(cluster, sequence).to_string(),
             reason,
         });
         let gaps = self.content.map(|_| content_gaps(&timeline, &matching)).unwrap_or_default();
@@ -379,13 +380,14 @@ impl FindQuery<'_> {
         let source_statuses =
             newest.source_statuses.iter().filter(|it| only.is_none_or(|name| *name == it.source));
         let notes = source_statuses.filter_map(|status| {
-            let (Completeness::Failed(reason) | Completeness::Incomplete(reason)) = &status.state else {
+            let (Completeness::Failed(reason) | Completeness::Incomplete(reason)) = &status.state
+            else {
                 return None;
             };
             Some(format!(
-                "results for source {} may be out of date because it is not complete in {cluster}@{}: {}",
+                "results for source {} may be out of date because it is not complete in {}: {}",
                 status.source,
-                newest.info.sequence,
+                BackupId::new(cluster, newest.info.sequence),
                 stored_text::reason(reason)
             ))
         });
@@ -403,20 +405,22 @@ impl FindQuery<'_> {
     ) -> Vec<(FoundItem, usize)> {
         let (candidates, session) = (timeline.restore_candidates(), self.repository.session());
         let last_good = LastGoodBackups::new(timeline, all_runs, losses);
-        let backup = |place: usize| format!("{cluster}@{}", timeline.backups[place].info.sequence);
-        let time = |place: usize| timeline.backups[place].info.committed_ms;
-        let local = |place: usize, is_late: bool| {
-            let prefix = if is_late || timeline.follows_gap(place) { "by " } else { "" };
-            format!("{prefix}{}", datetime::local(time(place), session.time_zone()))
+        let backup = |index: usize| {
+            BackupId::new(cluster, timeline.backups[index].info.sequence).to_string()
+        };
+        let time = |index: usize| timeline.backups[index].info.committed_ms;
+        let local = |index: usize, is_late: bool| {
+            let prefix = if is_late || timeline.follows_gap(index) { "by " } else { "" };
+            format!("{prefix}{}", datetime::local(time(index), session.time_zone()))
         };
         let period = |runs: &[ItemVersionRun<'t>], it: &Lifetime| PeriodView {
             first_point: backup(it.first),
             last_point: backup(it.deleted.and_then(|at| last_good.of(runs, at)).unwrap_or(it.last)),
             first_seen: datetime::rfc3339(time(it.first)),
             last_seen: datetime::rfc3339(time(it.last)),
-            deleted: it.deleted.map(|place| datetime::rfc3339(time(place))),
+            deleted: it.deleted.map(|index| datetime::rfc3339(time(index))),
             first_seen_local: local(it.first, false),
-            deleted_local: it.deleted.map(|place| local(place, place + 1 != it.last)),
+            deleted_local: it.deleted.map(|index| local(index, index + 1 != it.last)),
         };
 
         let mut found = Vec::new();
@@ -443,18 +447,18 @@ impl FindQuery<'_> {
             let listed = || runs.iter().find(|run| run.change != ItemChangeKind::Deleted);
             let Some(run) = live.as_ref().or_else(listed) else { continue };
             let (restorable, caveat) = restorable_place(&candidates, run);
-            let place = restorable.unwrap_or(run.last);
+            let index = restorable.unwrap_or(run.last);
             let contents = defined_namespace(run.item).filter(|_| live.is_some());
             let restore_args = restorable.map(|_| {
-                let info = &timeline.backups[place].info;
-                let mut args = vec!["--backup".to_owned(), backup(place)];
+                let info = &timeline.backups[index].info;
+                let mut args = vec!["--backup".to_owned(), backup(index)];
                 if let Some(bucket) = session.bucket() {
                     args.extend(crate::shell::bucket_args(bucket.url(), bucket.time()));
                 }
                 args.extend(match &contents {
                     Some(name) => targets::namespace_args(name, run.item, info),
                     None => {
-                        let has_children = has_children(all_runs, run.item, place);
+                        let has_children = has_children(all_runs, run.item, index);
                         targets::item_args(run.item, info, has_children, false)
                     }
                 });
@@ -472,10 +476,10 @@ impl FindQuery<'_> {
                 last_point: backup(it.last),
                 first_seen: datetime::rfc3339(time(it.first)),
                 last_seen: datetime::rfc3339(time(it.last)),
-                ended: it.deleted.map(|place| datetime::rfc3339(time(place))),
+                ended: it.deleted.map(|index| datetime::rfc3339(time(index))),
                 first_seen_local: local(it.first, false),
                 ended_local: match it.deleted {
-                    Some(place) => local(place, place + 1 != it.last),
+                    Some(index) => local(index, index + 1 != it.last),
                     None => if it.last == 0 { "still present" } else { "unknown" }.to_owned(),
                 },
             });
@@ -487,7 +491,7 @@ impl FindQuery<'_> {
                 kind: item_kind_name(run.item.kind),
                 state,
                 periods: periods.iter().rev().map(|it| period(runs, it)).collect(),
-                last_point: backup(place),
+                last_point: backup(index),
                 command: None,
                 restore_args,
                 caveat: caveat.or_else(|| warning.map(str::to_owned)),
@@ -498,7 +502,7 @@ impl FindQuery<'_> {
                     .first()
                     .map_or_else(|| self.search.rank(run.item), |it| u8::from(it.1.last > 0)),
             };
-            found.push((item, place));
+            found.push((item, index));
         }
         found
     }
@@ -513,10 +517,10 @@ impl FindQuery<'_> {
         let key_args = &self.request.key_args;
         // The index of the key, by the newest backup of each key lineage.
         let mut chosen = BTreeMap::<Sequence, usize>::new();
-        for (item, place) in found {
+        for (item, index) in found {
             let mut key = 0;
             if key_args.len() > 1 {
-                let own = &timeline.backups[*place].info;
+                let own = &timeline.backups[*index].info;
                 let mut infos = timeline.backups.iter().map(|backup| &backup.info);
                 let newest = infos.find(|info| info.lineage == own.lineage).unwrap_or(own).sequence;
                 let selector = BackupSelector::Sequence(newest);

@@ -13,7 +13,7 @@ use backup::inspect::item_kind_name;
 use backup::text::escape::{self, plain};
 use bundle::{Item, ItemKey, ItemKind};
 use jiff::tz::TimeZone;
-use proto_types::{Code, count};
+use proto_types::{BackupId, Code, count};
 use serde::Serialize;
 use source_kubernetes::KindCatalog;
 use sources::history::{
@@ -233,7 +233,7 @@ impl HistorySearchResult {
                 .collect(),
         });
         let (items, backups) = (items.collect(), timeline.backups.len());
-        let gaps = (0..backups - 1).filter(|place| timeline.follows_gap(*place)).count();
+        let gaps = (0..backups - 1).filter(|index| timeline.follows_gap(*index)).count();
         HistoryView {
             cluster: self.cluster.clone(),
             points: backups,
@@ -260,9 +260,9 @@ async fn compute_diffs<'r>(
     };
     let steps = || timeline.steps.iter().chain([&first]);
     let comparisons = steps().map(|step| {
-        let side = |place: usize, beside| ComparedBackup {
-            reader: reader(place),
-            info: &timeline.backups[place].info,
+        let side = |index: usize, beside| ComparedBackup {
+            reader: reader(index),
+            info: &timeline.backups[index].info,
             beside,
         };
         let older = side(oldest.min(step.newer + 1), &step.beside[0]);
@@ -275,7 +275,7 @@ async fn compute_diffs<'r>(
         steps().flat_map(|step| step.pairs.iter().map(|it| (it.item.key.clone(), step.newer)));
     let mut diffs: VersionDiffs = keys.zip(rendered.into_iter().flatten()).collect();
     // The owners of the oldest version's fields need not have created the object.
-    for (_, diff) in diffs.iter_mut().filter(|((_, place), _)| *place == oldest) {
+    for (_, diff) in diffs.iter_mut().filter(|((_, index), _)| *index == oldest) {
         diff.attribution = ChangeAttribution::default();
     }
     Ok(diffs)
@@ -326,7 +326,10 @@ async fn search_repository(
     let (timeline, rendered, mut unread, kinds) = read?;
     let removed = repository.take_removed(&cluster, &mut unread).await?.into_iter();
     let removed = removed.map(|sequence| (sequence, "it was pruned during the search".to_owned()));
-    let view = |(sequence, reason)| UnreadView { point: format!("{cluster}@{sequence}"), reason };
+    let view = |(sequence, reason)| UnreadView {
+        point: BackupId::new(&cluster, sequence).to_string(),
+        reason,
+    };
     let unread = unread.into_iter().chain(removed).map(view).collect();
     let is_unknown = timeline.steps.is_empty();
     let items = &backups.opened.manifest().items;
@@ -397,7 +400,7 @@ async fn search_files(
         .iter()
         .for_each(|backup| timeline.add_older(BackupView::of(backup, &history::everything())));
     let readers: Vec<HistoryReader<'_>> = backups.iter().map(HistoryReader::of).collect();
-    let rendered = compute_diffs(&timeline, |place| &readers[place], &options.lines).await?;
+    let rendered = compute_diffs(&timeline, |index| &readers[index], &options.lines).await?;
     Ok(HistorySearchResult {
         cluster: first.cluster_name,
         files,
@@ -423,7 +426,9 @@ impl VersionViewBuilder<'_> {
     /// Builds the view of `version_run`. `newest` is the latest version of the same item.
     fn of(&self, version_run: &ItemVersionRun<'_>, newest: &ItemVersionRun<'_>) -> ItemVersionView {
         let HistorySearchResult { cluster, timeline, rendered, .. } = self.searched;
-        let backup = |place: usize| format!("{cluster}@{}", timeline.backups[place].info.sequence);
+        let backup = |index: usize| {
+            BackupId::new(cluster, timeline.backups[index].info.sequence).to_string()
+        };
         let rendered = rendered.get(&(version_run.item.key.clone(), version_run.first));
         let change = match (version_run.change, rendered.map(|rendered| rendered.likeness)) {
             (ItemChangeKind::Sealed, Some(ContentComparison::Differs)) => ItemChangeKind::Changed,
@@ -473,26 +478,26 @@ impl VersionViewBuilder<'_> {
         version_run: &ItemVersionRun<'_>,
         is_other: bool,
     ) -> (Option<Vec<String>>, Option<String>) {
-        let (place, caveat) = restorable_place(&self.ways, version_run);
-        (place.map(|place| self.command(version_run.item, place, is_other)), caveat)
+        let (index, caveat) = restorable_place(&self.ways, version_run);
+        (index.map(|index| self.command(version_run.item, index, is_other)), caveat)
     }
 
     /// Returns the `restore` arguments for an item of a backup. `is_other` means that the latest
     /// backup has a different version.
-    fn command(&self, item: &Item, place: usize, is_other: bool) -> Vec<String> {
+    fn command(&self, item: &Item, index: usize, is_other: bool) -> Vec<String> {
         let HistorySearchResult { cluster, files, timeline, .. } = self.searched;
-        let info = &timeline.backups[place].info;
+        let info = &timeline.backups[index].info;
         let mut args = Vec::new();
         let mut add = |option: &str, value: String| args.extend([option.to_owned(), value]);
-        match files.get(place) {
+        match files.get(index) {
             Some(file) => add("--from", file.to_string_lossy().into_owned()),
-            None => add("--backup", format!("{cluster}@{}", info.sequence)),
+            None => add("--backup", BackupId::new(cluster, info.sequence).to_string()),
         }
         args.extend(self.searched.bucket.iter().flatten().cloned());
         args.extend(targets::item_args(
             item,
             info,
-            has_children(self.found, item, place),
+            has_children(self.found, item, index),
             is_other,
         ));
         args

@@ -20,7 +20,6 @@ use sources::documents;
 use sources::history::TEXT_BYTES_MAX;
 
 use super::{targets, tree};
-use crate::backup::store::reader::backup_id;
 use crate::backup::{BackupKey, BackupRef, ItemId, Repository, TreeEntry, TrustView, status_word};
 use crate::{Client, Observer, Result};
 
@@ -150,7 +149,7 @@ impl Repository {
 impl BackupBrowser {
     /// Returns the backup's ID.
     pub fn id(&self) -> String {
-        backup_id(self.opened.info())
+        self.opened.info().id().to_string()
     }
 
     /// Returns all items, sorted by folder and name.
@@ -265,7 +264,8 @@ impl BackupBrowser {
                 }
             }
         }
-        let entries = self.entries.iter().zip(matches).filter_map(|(it, is)| is.then_some(it));
+        let entries =
+            self.entries.iter().zip(matches).filter_map(|(it, is_match)| is_match.then_some(it));
         Ok(SearchResult { entries: entries.collect(), unsearched })
     }
 
@@ -318,7 +318,7 @@ pub(crate) fn warn_about_backup(opened: &OpenedBackup, observer: &dyn Observer) 
         let (name, status) = (&source.source, status_word(&source.state));
         observer.warn(&format!(
             "source {name} has the status {status} in {}: {}",
-            backup_id(opened.info()),
+            opened.info().id(),
             source.reason
         ));
     }

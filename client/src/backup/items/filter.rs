@@ -11,7 +11,6 @@ use proto_types::Code;
 use source_kubernetes::KindCatalog;
 use sources::history::{ItemNameMatcher, NameSearch};
 
-use crate::backup::store::reader::backup_id;
 use crate::selector::Selector;
 use crate::{Error, Result, Session};
 
@@ -110,7 +109,8 @@ impl ItemFilter {
         backups: &[&OpenedBackup],
         session: &Session,
     ) -> Result<HistoryItemFilter> {
-        let ids: Vec<String> = backups.iter().map(|backup| backup_id(backup.info())).collect();
+        let ids: Vec<String> =
+            backups.iter().map(|backup| backup.info().id().to_string()).collect();
         let (place, wanted) = (ids.join(" and "), self.all());
         let items = backups.iter().flat_map(|backup| &backup.manifest().items);
         if let Some(error) = self.no_match_error(&place)
@@ -134,8 +134,12 @@ impl ItemFilter {
     /// Returns the error for flags that match nothing in `place`, or `None` if no flag was given.
     pub(crate) fn no_match_error(&self, place: &str) -> Option<Error> {
         let source = self.source.iter().map(|source| format!("--source {source}"));
-        let options: Vec<_> =
-            self.namespace.iter().map(|of| format!("-n {of}")).chain(source).collect();
+        let options: Vec<_> = self
+            .namespace
+            .iter()
+            .map(|namespace| format!("-n {namespace}"))
+            .chain(source)
+            .collect();
         let message = format!("nothing in {place} matches {}", options.join(" "));
         let error = Error::new(Code::NothingMatches, message).with_flags_in(&options.join(" "));
         (!options.is_empty()).then(|| error.with_remedy(LIST_ITEMS))

@@ -6,7 +6,7 @@ use backup::text::escape::plain;
 use coordinator_core::{BackupRow, Cluster};
 use coordinator_messages as messages;
 use proto::v1;
-use proto_types::{Code, LogTime, Sequence};
+use proto_types::{BackupId, Code, LogTime, Sequence};
 
 use crate::connection::bucket_reader::{BucketReader, DAMAGED_RECORD_REMEDY};
 use crate::name_list::first_names;
@@ -66,7 +66,7 @@ impl BucketReader {
             let (url, name) = (self.url(), plain(&cluster.name));
             Error::new(
                 Code::PointNotFound,
-                format!("{url} has no backup {name}@{sequence}: {reason}"),
+                format!("{url} has no backup {}: {reason}", BackupId::new(&name, sequence)),
             )
         })
     }
@@ -84,13 +84,14 @@ impl BucketReader {
         let damaged =
             damaged.map(|it| format!("catalog/{it} cannot be read, and may list a newer one"));
         let unlisted = listing.unlisted_after(cluster.id, after);
-        let unlisted =
-            unlisted.map(|it| format!("{name}@{it} may match, but has no catalog record"));
+        let unlisted = unlisted
+            .map(|it| format!("{} may match, but has no catalog record", BackupId::new(&name, it)));
         if let Some(cause) = damaged.or(unlisted) {
             let message = format!("cannot select a backup of {name}: {cause}");
             let error = Error::new(Code::Damaged, message).with_remedy(DAMAGED_RECORD_REMEDY);
             return Err(match found {
-                Some(_) => error.and_remedy(&format!("or select {name}@{after} by its ID")),
+                Some(_) => error
+                    .and_remedy(&format!("or select {} by its ID", BackupId::new(&name, after))),
                 None => error,
             });
         }
@@ -119,7 +120,8 @@ impl BucketReader {
         let removed = listing.removed(cluster.id).filter(|row| is_wanted(row));
         let mut removed: Vec<Sequence> = removed.map(|row| row.sequence).collect();
         removed.sort_unstable();
-        let removed: Vec<String> = removed.iter().map(|it| format!("{name}@{it}")).collect();
+        let removed: Vec<String> =
+            removed.iter().map(|it| BackupId::new(&name, *it).to_string()).collect();
         if !removed.is_empty() {
             warnings.push(format!(
                 "skipping backups that were pruned, or whose objects were deleted: {}",

@@ -12,7 +12,7 @@ use backup::text::escape::{self, plain};
 use backup::{DecryptionKey, OpenedBackup};
 use bundle::{BundleExpectation, PersonalKey};
 use proto::v1::ReadPurpose;
-use proto_types::{BundleKind, Code, KeyFingerprint, count};
+use proto_types::{BackupId, BundleKind, Code, KeyFingerprint, count};
 
 use crate::backup::Repository;
 use crate::datetime::TimeArgument;
@@ -408,9 +408,10 @@ impl LocatedBackup {
     /// Adds the user's grant for the backup's cluster to `access`.
     async fn load_grant(&self, access: &PersonalAccess, session: &Session) -> Result<LoadedGrant> {
         let info = self.store.backup();
-        let (cluster, id) = (plain(&info.cluster_name), info.sequence);
+        let cluster = plain(&info.cluster_name);
+        let backup = BackupId::new(&cluster, info.sequence);
         let loaded = |cause: &str, remedy: &str| LoadedGrant {
-            refusal: Error::new(Code::WrongKey, format!("cannot decrypt {cluster}@{id}: {cause}"))
+            refusal: Error::new(Code::WrongKey, format!("cannot decrypt {backup}: {cause}"))
                 .with_remedy(remedy),
             certified: None,
         };
@@ -474,8 +475,8 @@ impl LocatedBackup {
         let mut tried = keys;
         if keys.len() > 1 {
             let is_newest = self.store.offered_as() == RecencyClaim::Newest;
-            if let Some(place) = self.matching_key(keys).await?.or(is_newest.then_some(0)) {
-                tried = &keys[place..=place];
+            if let Some(index) = self.matching_key(keys).await?.or(is_newest.then_some(0)) {
+                tried = &keys[index..=index];
             }
         }
         let mut opened = Err(BackupKey::missing());

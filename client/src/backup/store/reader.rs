@@ -50,11 +50,6 @@ impl From<BackupRef> for BackupLocation {
     }
 }
 
-/// Returns the ID of a backup, such as `harbour@12`.
-pub(crate) fn backup_id(info: &BackupInfo) -> String {
-    format!("{}@{}", info.cluster_name, info.sequence)
-}
-
 /// Returns the note for a history with missing backups.
 pub fn gaps_note(gaps: usize) -> String {
     let gaps = count(gaps as u64, "gap");

@@ -2,7 +2,7 @@
 
 use backup::keys::pin_store::KnownHeads;
 use proto::v1;
-use proto_types::{ClusterId, DrillResult, FleetId, KeyFingerprint, SigningPublicKey};
+use proto_types::{BackupId, ClusterId, DrillResult, FleetId, KeyFingerprint, SigningPublicKey};
 use serde::Serialize;
 
 use crate::datetime::format_millis;
@@ -82,7 +82,7 @@ impl DrillReport {
     ) -> Self {
         let result = drill.result.clone().unwrap_or_default();
         Self {
-            point: format!("{}@{}", cluster.name, result.sequence),
+            point: BackupId::new(&cluster.name, result.sequence).to_string(),
             passed: drill.result.is_some() && result.error.is_empty(),
             depth: DrillResult::try_from(&result).map_or("unknown", |it| it.depth.as_str()),
             error: Some(result.error).filter(|error| !error.is_empty()),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use backup::store::BackupInfo;
 use backup::text::escape::plain;
 use proto::v1::{self, ProofState};
-use proto_types::{Code, LogTime, count};
+use proto_types::{BackupId, Code, LogTime, count};
 
 use crate::restore::RestoreContext;
 use crate::{Error, Result, Session, datetime};
@@ -39,7 +39,7 @@ pub(crate) async fn explain(
         let cause = format!("{} that it needs {verb} missing or damaged", count(missing, "bundle"));
         (cause, "bundles-absent")
     };
-    let message = format!("cannot restore {cluster}@{sequence}: {cause}");
+    let message = format!("cannot restore {}: {cause}", BackupId::new(&cluster, sequence));
     // An older backup is the closest match for a point in time; a complete one beats an incomplete one.
     let is_complete = |backup: &v1::Point| {
         backup.proofs.iter().all(|status| status.state() == ProofState::Proved)
@@ -48,7 +48,7 @@ pub(crate) async fn explain(
     let best = intact.max_by_key(|p| (is_complete(p), p.sequence < sequence, p.sequence));
     let remedy = match best {
         Some(backup) => {
-            let name = format!("{cluster}@{}", backup.sequence);
+            let name = BackupId::new(&cluster, backup.sequence).to_string();
             let committed = LogTime::from_millis(backup.committed_ms);
             format!(
                 "the newest {}{} backup with all its bundles is {name}, committed {}: {}",

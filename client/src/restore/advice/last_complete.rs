@@ -8,7 +8,7 @@ use backup::OpenedBackup;
 use backup::restore::incomplete_sources;
 use backup::text::escape::plain;
 use proto::v1::{self, ProofState};
-use proto_types::LogTime;
+use proto_types::{BackupId, LogTime};
 use serde::Serialize;
 
 use crate::restore::RestoreContext;
@@ -87,7 +87,7 @@ async fn search(
     let Some(found) = backups.iter().find(is_it) else { return Ok(EarlierCompleteBackup::Nothing) };
     let committed_ms = LogTime::from_millis(found.committed_ms);
     Ok(EarlierCompleteBackup::Complete(CompleteBackup {
-        point: format!("{}@{}", info.cluster_name, found.sequence),
+        point: BackupId::new(&info.cluster_name, found.sequence).to_string(),
         committed: datetime::rfc3339(committed_ms),
         committed_ms,
     }))

@@ -3,7 +3,7 @@
 use backup::OpenedBackup;
 use backup::restore::{ItemOutcome, RestoreOutcome, RestoreVerdict, TargetReport};
 use backup::text::escape::plain;
-use proto_types::{Code, count};
+use proto_types::{BackupId, Code, count};
 
 use crate::backup::status_word;
 use crate::restore::RestoreContext;
@@ -17,7 +17,7 @@ pub(crate) async fn check(
     outcome: &RestoreOutcome<'_>,
     advice: Option<String>,
 ) -> Result<()> {
-    let (cluster, sequence) = (plain(&opened.info().cluster_name), opened.info().sequence.get());
+    let cluster = plain(&opened.info().cluster_name);
     Err(match &outcome.verdict {
         RestoreVerdict::Restored | RestoreVerdict::Previewed => return Ok(()),
         RestoreVerdict::SkippedTerminating { is_everything } => {
@@ -35,7 +35,8 @@ pub(crate) async fn check(
                 .with_remedy("select the items by name with --include")
         }
         RestoreVerdict::EmptyBackup => {
-            let message = format!("no files were restored: backup {cluster}@{sequence} is empty");
+            let backup = BackupId::new(&cluster, opened.info().sequence);
+            let message = format!("no files were restored: backup {backup} is empty");
             let remedy = format!(
                 "choose an earlier backup from `strongroom backup list --cluster {cluster}`"
             );

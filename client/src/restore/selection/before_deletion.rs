@@ -6,7 +6,7 @@ use backup::history::HistoryReader;
 use backup::store::{BackupInfo, BackupSelector, RecencyClaim};
 use backup::text::escape::plain;
 use proto::v1::ReadPurpose;
-use proto_types::{Code, Sequence, count};
+use proto_types::{BackupId, Code, Sequence, count};
 use source_kubernetes::KindCatalog;
 
 use super::held_backups;
@@ -17,7 +17,6 @@ use crate::backup::last_good::{
     LossSpans, RECREATED_MILLIS_MAX, Removal, TimelineChoice, earlier_deletions, is_known,
     last_good_backup,
 };
-use crate::backup::store::reader::backup_id;
 use crate::backup::{BackupKey, BackupLocation, find_backup};
 use crate::datetime::{self, BEFORE_DELETION};
 use crate::restore::{RestoreContext, RestoreRequest};
@@ -83,9 +82,10 @@ pub async fn before_deletion(
     let sequence = Sequence::new(backup.sequence);
     let alternatives = found.alternatives(sequence, session);
     warnings.extend(alternatives.iter().skip(1).map(|(earlier, description)| {
+        let earlier = BackupId::new(cluster, *earlier);
         format!(
             "there was an earlier deletion, which was never undone: {description}. To restore that \
-             version, select the backup {cluster}@{earlier} instead"
+             version, select the backup {earlier} instead"
         )
     }));
     Ok(BackupBeforeDeletion {
@@ -208,7 +208,7 @@ impl DeletionSearch {
             self.history.label(part),
             count(size(deletion.before) as u64, "item"),
             size(deletion.after),
-            backup_id(after),
+            after.id(),
             datetime::local(after.committed_ms, session.time_zone())
         ))
     }
@@ -229,7 +229,7 @@ impl DeletionSearch {
     /// Returns why the backup was chosen, and the warnings.
     fn explain(&self, backup: &Recommendation, session: &Session) -> (String, Vec<String>) {
         let (backups, mut warnings) = (&self.history.backups, Vec::new());
-        let id = |index: usize| backup_id(&backups[index]);
+        let id = |index: usize| backups[index].id().to_string();
         let explanation = match self.choice {
             TimelineChoice::Deleted { part, deletion, .. } => {
                 let (label, states) = (self.history.label(part), &self.history.states[part]);

@@ -223,7 +223,7 @@ async fn describe(
     let kept: HashSet<_> = chosen.manifest().items.iter().map(|item| &item.key).collect();
     let mut state =
         SelectionState::of(&survey, info.taken_ms, |index| !kept.contains(&items[index].key));
-    let backup = format!("{}@{}", info.cluster_name, info.sequence);
+    let backup = info.id().to_string();
     let (request, mut more) = (search.request, String::new());
     // Patterns and names restore terminating objects too.
     let is_named = !request.include.is_empty() || !request.objects.names.is_empty();

@@ -15,7 +15,7 @@ use backup::store::BackupSelector;
 use backup::text::escape::plain;
 use bundle::{Item, ItemKey, ItemKind};
 use proto::v1::{self, ReadPurpose};
-use proto_types::{Code, Sequence, count};
+use proto_types::{BackupId, Code, Sequence, count};
 use source_kubernetes::ObjectFilter;
 
 use super::held_backups;
@@ -232,19 +232,18 @@ pub(crate) async fn select(context: &mut RestoreContext<'_>, opened: &OpenedBack
     let (info, search) = (opened.info(), BackupSearch::of(context));
     let cluster = &info.cluster_name;
     let (finding, loss) = find(context.session, cluster, id).await?;
+    let backup = info.id();
+    let last_good = BackupId::new(cluster, loss.last_good_point);
     if !finding.held_points.contains(&info.sequence.get()) {
-        let message =
-            format!("{cluster}@{} is not the last good backup of loss {id}", info.sequence);
-        let remedy = format!("restore it from {cluster}@{}", loss.last_good_point);
-        return Err(Error::usage(message).with_remedy(remedy));
+        let message = format!("{backup} is not the last good backup of loss {id}");
+        return Err(Error::usage(message).with_remedy(format!("restore it from {last_good}")));
     }
     let after = open(search, cluster, loss.end_point).await?;
     let Some(scope) = decrypt_scope(&finding, &[&after, opened]) else {
         let message = format!("cannot decrypt the scope of loss {id} of {cluster}");
         return Err(Error::new(Code::KeyMissing, message).with_remedy(format!(
-            "run `strongroom backup diff {cluster}@{0} {cluster}` to see what is missing, and restore \
-             that from {cluster}@{0}",
-            loss.last_good_point
+            "run `strongroom backup diff {last_good} {cluster}` to see what is missing, and restore \
+             that from {last_good}"
         )));
     };
     let selected = intact_backup::survey(&context.request, opened).await?.selected;
@@ -257,23 +256,21 @@ pub(crate) async fn select(context: &mut RestoreContext<'_>, opened: &OpenedBack
             && (selected.contains(&it.key) || is_unfiltered && it.kind == ItemKind::Directory)
     });
     if lost.iter().all(|item| item.kind == ItemKind::Directory) {
-        let message = format!("no item of loss {id} in {cluster}@{} is selected", info.sequence);
+        let message = format!("no item of loss {id} in {backup} is selected");
         let remedy = "use the target that the finding names, and omit any other filters";
         return Err(Error::new(Code::NothingMatches, message).with_remedy(remedy));
     }
     let newer = finding.held_points.iter().filter(|_| loss.merged.is_empty()).max();
     if let Some(newer) = newer.filter(|newer| **newer > info.sequence.get()) {
+        let newer = BackupId::new(cluster, *newer);
         context.session.observer().warn(&format!(
             "some items were added or changed while the loss was under way. For their last \
-             versions, restore the same loss from {cluster}@{newer} afterward"
+             versions, restore the same loss from {newer} afterward"
         ));
     }
     warn_of_other_versions(search, (&finding, &lost), opened, &after).await?;
-    context.session.observer().note(&format!(
-        "loss {id} has {} in {cluster}@{}",
-        count(lost.len() as u64, "selected item"),
-        info.sequence
-    ));
+    let items = count(lost.len() as u64, "selected item");
+    context.session.observer().note(&format!("loss {id} has {items} in {backup}"));
 
     let choice = &mut context.options.choice;
     choice.sources = Some([finding.subject.clone()].into());

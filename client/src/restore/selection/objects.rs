@@ -230,12 +230,8 @@ impl ObjectSearch {
     async fn not_found(self, context: &RestoreContext<'_>, opened: &OpenedBackup) -> Error {
         let (info, reference) = (opened.info(), self.reference.clone());
         let place = self.namespace.as_ref().map(|name| format!(" in namespace {name}"));
-        let message = format!(
-            "backup {}@{} has no {reference}{}",
-            info.cluster_name,
-            info.sequence,
-            place.unwrap_or_default()
-        );
+        let message =
+            format!("backup {} has no {reference}{}", info.id(), place.unwrap_or_default());
         let anywhere = Self { namespace: None, ..self.clone() }.find(opened);
         let namespaces: BTreeSet<String> =
             anywhere.into_iter().filter_map(|item| object_name(item)?.namespace).collect();

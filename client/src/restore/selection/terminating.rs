@@ -35,11 +35,10 @@ pub(crate) async fn error(
         (false, _) => (Code::Partial, "the restore would be incomplete"),
     };
     let message = format!(
-        "{result}: it skips {} that {} being deleted at the time of backup {}@{}, for example {}",
+        "{result}: it skips {} that {} being deleted at the time of backup {}, for example {}",
         count(paths.len() as u64, "selected object"),
         if paths.len() == 1 { "was" } else { "were" },
-        info.cluster_name,
-        info.sequence,
+        info.id(),
         paths.first().map_or("", String::as_str),
     );
     let survey = intact_backup::survey(request, opened).await.unwrap_or_default();

@@ -17,7 +17,6 @@ use source_kubernetes::{KubeConnection, list_contexts};
 use super::journal::{
     CREATED_FILE, Journal, JournalFile, JournalState, JournalTarget, UndoCommand,
 };
-use crate::backup::store::reader::backup_id;
 use crate::restore::RestoreContext;
 use crate::{Error, Result};
 
@@ -94,7 +93,7 @@ impl<'a> JournalWriter<'a> {
     }
 
     async fn begin(&self, root: &Path, parts: ChangedTargets<'_>) -> Result<Journal> {
-        let (session, backup) = (self.context.session, backup_id(self.opened.info()));
+        let (session, backup) = (self.context.session, self.opened.info().id().to_string());
         let mut journal = Journal::create(session, root, backup, self.context.has_coordinators())?;
         match self.record_targets(&mut journal, parts).await {
             Ok(()) => Ok(journal),

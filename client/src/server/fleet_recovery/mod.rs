@@ -26,7 +26,7 @@ pub use options::{RecoveryOptions, RecoveryPlan, RecoveryPrompt};
 use proto::fleet_client::{FleetClient, RetryPolicy};
 use proto::tls::TlsFiles;
 use proto::v1;
-use proto_types::{Code, NodeId};
+use proto_types::{BackupId, Code, NodeId};
 pub use target::{RecoveryTarget, TargetAddresses};
 pub use view::{FleetRecoveryView, RecoveredAgentView};
 
@@ -115,7 +115,7 @@ pub async fn recover<T: RecoveryTarget>(
         let status = await_voters(admin, if options.wait { expected_voters } else { 0 }).await?;
         let clusters = admin.clusters(false).await?;
         let with_backups = clusters.iter().filter(|cluster| cluster.head_sequence > 0);
-        let newest = with_backups.map(|it| format!("{}@{}", it.name, it.head_sequence));
+        let newest = with_backups.map(|it| BackupId::new(&it.name, it.head_sequence).to_string());
         let view = FleetRecoveryView {
             fleet: seed.name.clone(),
             fleet_id: seed.id.to_string(),

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use coordinator_snapshot::{RecoveredCluster, RestorableSnapshot, SnapshotCatalog};
 use proto::v1::restore_client::RestoreClient;
 use proto::{ApiError, v1};
-use proto_types::{BundleId, Code, LogIndex, Sequence, SignedHeader};
+use proto_types::{BackupId, BundleId, Code, LogIndex, Sequence, SignedHeader};
 use serde::Serialize;
 
 use crate::{Client, Error, Observer, Result};
@@ -38,7 +38,7 @@ pub struct CatalogView {
 impl CatalogView {
     fn add(&mut self, cluster: &RecoveredCluster, observer: &dyn Observer) {
         let name = plain(&cluster.name);
-        let backup = |sequence: &Sequence| format!("{name}@{sequence}");
+        let backup = |sequence: &Sequence| BackupId::new(&name, *sequence).to_string();
         self.backups += cluster.added.len() as u64;
         self.newest.extend(cluster.added.last().map(backup));
         self.new_clusters.extend(cluster.is_new.then(|| name.clone()));

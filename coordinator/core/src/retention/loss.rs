@@ -3,7 +3,7 @@
 //! A finding holds the backups that it names for as long as it is open. Independently of any agent,
 //! the item counts show when a cluster shrinks, so the largest recent backup is kept as well.
 
-use proto_types::count;
+use proto_types::{BackupId, count};
 
 use crate::command::{FindingHandle, RaiseFinding};
 use crate::finding_kinds::CLUSTER_MASS_DELETION;
@@ -67,10 +67,9 @@ impl State {
             return None;
         }
         let message = format!(
-            "the newest backup has {}, but {}@{} had {}; that backup is held",
+            "the newest backup has {}, but {} had {}; that backup is held",
             count(size(newest), "item"),
-            cluster.name,
-            largest.sequence,
+            BackupId::new(&cluster.name, largest.sequence),
             size(largest),
         );
         let mut held = vec![largest.sequence, last_good.sequence];

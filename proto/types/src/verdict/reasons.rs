@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::{
     BackupFacts, ClusterFacts, DEFAULT_RPO_MS, DELETION_FINDINGS, FindingFacts, SourceFreshness,
 };
-use crate::Sequence;
+use crate::{BackupId, Sequence};
 
 /// The stable names of the reasons, worst first. Newer coordinators may add more.
 pub mod kind {
@@ -115,7 +115,8 @@ pub(super) fn list(
         let message = match finding.held.filter(|_| DELETION_FINDINGS.contains(&finding.kind)) {
             None => format!("the finding {} reports a loss of data", finding.kind),
             Some(held) if is_damaged(held) => {
-                format!("{name}@{held}, the backup from before a deletion, is damaged or missing")
+                let held = BackupId::new(name, held);
+                format!("{held}, the backup from before a deletion, is damaged or missing")
             }
             Some(_) => continue,
         };
@@ -126,13 +127,14 @@ pub(super) fn list(
     }
 
     if let Some(BackupFacts { sequence, is_empty, .. }) = newest {
+        let backup = BackupId::new(name, *sequence);
         if is_damaged(*sequence) {
-            let message = format!("the newest backup, {name}@{sequence}, is damaged or unreadable");
+            let message = format!("the newest backup, {backup}, is damaged or unreadable");
             let help = format!("{back_up} for a new full backup");
             reasons.push(Reason::new(kind::BACKUP_DAMAGED, message, help));
         }
         if *is_empty {
-            let message = format!("the newest backup, {name}@{sequence}, is empty");
+            let message = format!("the newest backup, {backup}, is empty");
             let help =
                 format!("check that the sources are mounted and have content, then {back_up}");
             reasons.push(Reason::new(kind::BACKUP_EMPTY, message, help));

@@ -46,7 +46,7 @@ impl BackupApi {
                 entries.push(ObjectEntry { index, name, is_key, created });
             }
         }
-        let backup = format!("{}@{}", info.cluster_name, info.sequence);
+        let backup = info.id().to_string();
         let mut api = Self::new((backup, time), catalog, entries, secrets);
         let samples = api.version_samples();
         let items: Vec<_> = samples.iter().map(|it| (info, &manifest.items[it.1])).collect();

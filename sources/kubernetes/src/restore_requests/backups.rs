@@ -17,7 +17,7 @@ use proto::v1::catalog_client::CatalogClient;
 use proto_types::Code;
 use serde_json::Value;
 
-use super::status::{HistoryEntry, backup_id, reference, timestamp};
+use super::status::{HistoryEntry, reference, timestamp};
 use crate::config::select::is_omitted_path;
 use crate::objects::namespace_owner::owner_of;
 use crate::{CLUSTER_ITEM, ObjectName};
@@ -90,7 +90,7 @@ impl NamespaceBackups<'_> {
             };
             let info = &state.info;
             Some(HistoryEntry {
-                backup: backup_id(info),
+                backup: info.id().to_string(),
                 time: timestamp(info.committed_ms),
                 changes,
             })

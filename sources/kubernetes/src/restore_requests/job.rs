@@ -30,7 +30,7 @@ use super::ACCOUNT;
 use super::backups::NamespaceBackups;
 use super::ledger::{LedgerEntry, LedgerFile};
 use super::resource::{RequestKey, RestoreSpec, is_open};
-use super::status::{Refusal, RestoreStatus, backup_id};
+use super::status::{Refusal, RestoreStatus};
 use crate::api::{NO_PERMISSION, RequestDescription};
 use crate::objects::json_fields::text;
 use crate::objects::namespace_owner::{OWNER_ANNOTATION, owner_of};
@@ -256,7 +256,7 @@ impl RequestJob<'_> {
         self.audit(status, RestoreResult::Started, None).await?;
         ledger.update(env.clock.now(), |it| it.entries.push(entry))?;
         host.persist_state().await?;
-        status.previous_backup = Some(backup_id(latest.info()));
+        status.previous_backup = Some(latest.info().id().to_string());
         self.key.write_status(&self.api, status, ("uid", &self.key.uid)).await?;
         self.key.emit(&self.api, "Started", &status.summary().unwrap_or_default(), false).await;
         let run = RestoreRun {
@@ -401,7 +401,7 @@ fn selection<'a>(
             let message = format!(
                 "{} has no {entry:?} in this namespace. An entry is KIND or KIND/NAME, without wildcards. \
                  If it was deleted, select an earlier backup from the status.history of a dry run.",
-                backup_id(backup.info())
+                backup.info().id()
             );
             return Err(Refusal::new("NotInBackup", Code::NothingMatches, message));
         }

@@ -114,10 +114,6 @@ pub(super) fn timestamp(time: LogTime) -> String {
     time.unwrap_or(jiff::Timestamp::MAX).strftime("%FT%TZ").to_string()
 }
 
-pub(super) fn backup_id(info: &BackupInfo) -> String {
-    format!("{}@{}", info.cluster_name, info.sequence)
-}
-
 /// Returns an object's name as kubectl prints it, and as `spec.include` accepts it.
 pub(super) fn reference(path: &[u8]) -> String {
     let Some(ObjectName { kind, name, .. }) = ObjectName::parse(path) else { return String::new() };
@@ -144,7 +140,7 @@ impl RestoreStatus {
 
     pub(super) fn set_backup(&mut self, info: &BackupInfo) {
         (self.backup, self.backup_time) =
-            (Some(backup_id(info)), Some(timestamp(info.committed_ms)));
+            (Some(info.id().to_string()), Some(timestamp(info.committed_ms)));
     }
 
     /// Describes the plan, with the predicted or the actual `report`. Problems come first.

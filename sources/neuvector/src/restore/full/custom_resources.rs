@@ -3,7 +3,7 @@
 
 use backup::restore::{ItemOutcome, RestoreAction, RestoreError, RestoreRun, TargetReport};
 use neuvector_format::{ExportPair, ResourcePolicyDifference, endpoint};
-use proto_types::{Sequence, count};
+use proto_types::{BackupId, Sequence, count};
 use source_http::ServerPlanEntry;
 use source_kubernetes::{AgentSecret, ApiFailure, SecretData, SecretLocation};
 
@@ -42,8 +42,8 @@ impl RestoreProgress {
             data => data.map_err(kube_error)?,
         };
         let id = data.get("backup").and_then(|id| std::str::from_utf8(&id.0).ok());
-        let id = id.and_then(|id| id.rsplit_once('@')).filter(|(of, _)| *of == self.cluster);
-        Ok(id.and_then(|(_, number)| number.parse().ok()).map(Sequence::new))
+        let id = id.and_then(|id| id.parse::<BackupId>().ok());
+        Ok(id.filter(|id| id.cluster == self.cluster).map(|id| id.sequence))
     }
 
     /// Stores or clears the record. Returns `false` if the credentials do not permit that.
@@ -51,7 +51,7 @@ impl RestoreProgress {
         let change = |data: &mut SecretData| {
             data.clear();
             if let Some(backup) = backup {
-                let id = format!("{}@{backup}", self.cluster);
+                let id = BackupId::new(&self.cluster, backup).to_string();
                 data.entry("backup".to_owned()).or_default().0 = id.into_bytes();
             }
         };
@@ -136,7 +136,7 @@ impl FullNeuVectorRestore<'_> {
             true => !difference.is_newer,
             false => difference.is_newer && writes(&self.objects),
         };
-        if differences.iter().any(|of| of.is_weaker && may_be_corrected(of)) {
+        if differences.iter().any(|it| it.is_weaker && may_be_corrected(it)) {
             // After an import, NeuVector takes a group's mode from the imported record of the
             // resource, which can be out of date. It updates the record, so a reload corrects that.
             self.reload_custom_resources().await?;
