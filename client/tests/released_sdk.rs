@@ -531,7 +531,9 @@ use_all! {
     proto_types::env: Random;
     source_kubernetes: ApiFailure [Config OutOfReach Unauthenticated Forbidden NotFound Conflict
         Gone Invalid Failed Answer] (code remedy) KubeContext list_contexts;
-    source_kubernetes::restore: ObjectReference {kind name} (parse has_known_kind matches);
+    source_kubernetes::restore: ObjectReference {kind name} (parse has_known_kind matches)
+        KubernetesTarget {connection namespaces into_cluster transforms rules wait extras
+        allows_data_loss is_automatic};
     source_neuvector: FileError;
     source_vault: AppBinding {namespace name kind version app address secret source config
         obstacle};

@@ -24,11 +24,15 @@ pub(super) fn diff(plan: &KubePlan) -> Vec<ItemDifference> {
 }
 
 fn describe(object: &PlannedObject) -> ItemDifference {
-    let public = public_fields(&object.name, object.key);
+    let public = public_fields(&object.name, object.backup.is_key);
     let parsed = |bytes: &[u8]| serde_json::from_slice::<Value>(bytes).unwrap_or_default();
     // For an object that does not exist, show the effect of the transforms.
-    let before =
-        object.live.as_ref().map(|live| &live.bytes).or(object.adapted.untransformed.as_deref());
+    let before = object
+        .target
+        .live
+        .as_ref()
+        .map(|live| &live.bytes)
+        .or(object.adapted.untransformed.as_deref());
     let versions = before.map(|before| [parsed(before), parsed(&object.bytes)]);
     let lines = versions.as_ref().map(|versions| diff_fields(versions.each_ref(), public));
     let text = versions.and_then(|versions| {

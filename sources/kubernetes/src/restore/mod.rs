@@ -86,12 +86,21 @@ struct KubeOptions {
     into_cluster: Option<String>,
     transforms: RestoreTransforms,
     rules: OperatorRules,
-    is_automatic: bool,
-    /// The user that an agent impersonates.
-    user: Option<String>,
+    caller: RestoreCaller,
     safety_directory: Option<PathBuf>,
     /// In an undo, the objects that the restore changed.
     journaled: HashSet<ObjectName>,
+}
+
+/// The party that runs a restore.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum RestoreCaller {
+    /// A user, with their own kubeconfig.
+    User,
+    /// An agent that restores a controller automatically.
+    Agent,
+    /// An agent that runs a team's request, and impersonates this ServiceAccount.
+    Team { account: String },
 }
 
 impl RestoreTarget for KubernetesTarget {
@@ -138,13 +147,14 @@ impl KubernetesTarget {
         uid: &str,
     ) -> Result<BTreeSet<String>, BackupReadError> {
         let items = &backup.manifest().items;
-        let is_about = |place: &usize| items[*place].key.path == CLUSTER_ITEM;
-        let places: Vec<usize> = (0..items.len()).filter(is_about).collect();
-        let is_it = |bytes: &[u8]| {
+        let is_cluster_item = |index: &usize| items[*index].key.path == CLUSTER_ITEM;
+        let indexes: Vec<usize> = (0..items.len()).filter(is_cluster_item).collect();
+        let has_uid = |bytes: &[u8]| {
             serde_json::from_slice::<Value>(bytes).is_ok_and(|about| about["kubeSystemUid"] == uid)
         };
-        let found = contents(backup, &places).await?.into_iter().filter(|(_, bytes)| is_it(bytes));
-        Ok(found.map(|(place, _)| items[place].key.source.clone()).collect())
+        let found =
+            contents(backup, &indexes).await?.into_iter().filter(|(_, bytes)| has_uid(bytes));
+        Ok(found.map(|(index, _)| items[index].key.source.clone()).collect())
     }
 
     /// Inspects the cluster and plans an action for every selected object. Changes nothing.
@@ -187,8 +197,7 @@ impl KubernetesTarget {
             into_cluster: self.into_cluster.clone(),
             transforms: self.transforms.clone(),
             rules: self.rules.clone(),
-            is_automatic: self.is_automatic,
-            user: None,
+            caller: if self.is_automatic { RestoreCaller::Agent } else { RestoreCaller::User },
             safety_directory,
             journaled: HashSet::new(),
         }
@@ -309,7 +318,7 @@ impl TargetRestore for KubernetesRestore<'_> {
     fn reviewed_state(&self) -> RestoreStep<'_, ReviewedState> {
         let mut state = ReviewedState::default();
         for object in self.plan.overwritten() {
-            if let Some(live) = &object.live {
+            if let Some(live) = &object.target.live {
                 state.insert(object.path.as_bytes(), &live.reviewed_form(Some(object)));
             }
         }
@@ -337,11 +346,7 @@ impl TargetRestore for KubernetesRestore<'_> {
             if let Some(newest) = run.newest.filter(|newest| self.is_saved_in(newest))
                 && hold(newest).await
             {
-                let info = newest.info();
-                return Ok(Some(SafetyCopy::Backup(format!(
-                    "{}@{}",
-                    info.cluster_name, info.sequence
-                ))));
+                return Ok(Some(SafetyCopy::Backup(newest.info().id().to_string())));
             }
             let directory = self.options.safety_directory.as_deref().unwrap_or(Path::new("."));
             let file = undo::safety::create_safety_file(self.backup, &self.plan, directory).await?;

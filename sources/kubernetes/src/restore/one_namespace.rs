@@ -3,7 +3,7 @@
 use backup::opened::OpenedBackup;
 use backup::restore::{RestoreAction, RestoreError, RestoreOptions};
 
-use super::{KubeOptions, KubernetesRestore, KubernetesTarget};
+use super::{KubeOptions, KubernetesRestore, KubernetesTarget, RestoreCaller};
 use crate::{ApiFailure, KindName, KubeApi, KubeConnection};
 
 /// Plans to restore `backup`, which has only objects in the account's namespace. `agent` is a client
@@ -16,9 +16,10 @@ pub(crate) async fn plan_in_namespace<'p>(
     request: RestoreOptions,
 ) -> Result<KubernetesRestore<'p>, RestoreError> {
     let target = KubernetesTarget { connection: connection.clone(), ..KubernetesTarget::default() };
-    let user = Some(format!("system:serviceaccount:{namespace}:{account}"));
-    let mut restore =
-        target.plan_with(backup, KubeOptions { user, ..target.options(request) }).await?;
+    let account = format!("system:serviceaccount:{namespace}:{account}");
+    let options =
+        KubeOptions { caller: RestoreCaller::Team { account }, ..target.options(request) };
+    let mut restore = target.plan_with(backup, options).await?;
     let plan = &mut restore.plan;
     // Operator rules can involve other objects, and the account may have cluster-wide permissions.
     let deleted = plan.deletions.iter().map(|it| &it.name);

@@ -27,55 +27,67 @@ pub struct PlannedObject {
     pub(super) name: ObjectName,
     /// The normalized object as it will be in the target, without its status.
     pub(super) bytes: Arc<Zeroizing<Vec<u8>>>,
+    /// The `apiVersion` in the backup.
+    pub(super) version: String,
+    /// The kind in the version used for the restore. `None` until its CRD is restored.
+    pub(super) kind: Option<ServedKind>,
+    /// A human-readable note on how the object was adapted.
+    pub(super) remark: &'static str,
+    /// Whether the object is included only as a dependency, such as a namespace or volume. It is
+    /// created only if it is missing.
+    pub(super) is_dependency: bool,
+    /// Why the object is skipped although it could be restored.
+    pub(super) left_out: Option<OmissionReason>,
+    pub(super) adapted: ObjectAdaptation,
+    pub(super) backup: BackupDetails,
+    pub(super) target: TargetDetails,
+}
+
+/// The properties of a planned object that come from the backup.
+#[derive(Debug, Clone, Default)]
+pub(super) struct BackupDetails {
     /// The backed-up status, if it is restored.
     pub(super) status: Option<Arc<Zeroizing<Vec<u8>>>>,
     /// Whether the backup has the whole status, regardless of whether it is restored.
-    pub(super) is_with_status: bool,
-    /// Whether the live object has no status.
-    pub(super) lacks_status: bool,
+    pub(super) has_whole_status: bool,
     /// The original namespace, if the object is restored to another one.
     pub(super) copied_from: Option<String>,
     /// The backed-up `managedFields`, if any.
     pub(super) managers: Option<Arc<Value>>,
-    /// Whether an earlier restore still owns fields of the live object.
-    pub(super) is_owned_by_restore: bool,
-    /// Whether a restore created the object without its admission settings, which are added at the
-    /// end.
-    pub(super) is_unfinished: bool,
-    /// The `apiVersion` in the backup.
-    pub(super) version: String,
     /// See [`crate::restore::rules::order::owners`].
     pub(super) owners: Vec<ObjectName>,
-    /// The kind in the version used for the restore. `None` until its CRD is restored.
-    pub(super) kind: Option<ServedKind>,
-    /// The object with server defaults applied, if those were computed.
-    pub(super) with_defaults: Option<Arc<Zeroizing<Vec<u8>>>>,
+    /// Human-readable notes on references and settings that were not carried over.
+    pub(super) left_behind: Vec<String>,
+    /// Whether the object is stored in the key bundle.
+    pub(super) is_key: bool,
+    /// Whether the object was being deleted, directly or by cascade, at the time of the backup.
+    pub(super) was_terminating: bool,
+    /// The storage system's handle for a volume snapshot.
+    pub(super) snapshot_handle: Option<String>,
+}
+
+/// The properties of a planned object that planning finds in the target cluster.
+#[derive(Debug, Clone, Default)]
+pub(super) struct TargetDetails {
     /// The live object, if it differs.
     pub(super) live: Option<LiveObject>,
     /// The UID of the live object.
     pub(super) uid: Option<String>,
     /// The UIDs in the live object's owner references.
     pub(super) owner_uids: Vec<String>,
+    /// Whether the live object has no status.
+    pub(super) lacks_status: bool,
+    /// Whether an earlier restore still owns fields of the live object.
+    pub(super) is_owned_by_restore: bool,
+    /// Whether a restore created the object without its admission settings, which are added at the
+    /// end.
+    pub(super) is_unfinished: bool,
     /// See [`crate::restore::rules::assigned_fields::is_released`].
     pub(super) is_released: bool,
-    /// A human-readable note on how the object was adapted.
-    pub(super) remark: &'static str,
-    /// Human-readable notes on references and settings that were not carried over.
-    pub(super) left_behind: Vec<String>,
-    /// Whether the object is included only as a dependency, such as a namespace or volume. It is
-    /// created only if it is missing.
-    pub(super) for_others: bool,
-    /// Whether the object is stored in the key bundle.
-    pub(super) key: bool,
-    /// Whether the object was being deleted, directly or by cascade, at the time of the backup.
-    pub(super) was_ending: bool,
-    /// Why the object is skipped although it could be restored.
-    pub(super) left_out: Option<OmissionReason>,
+    /// The object with server defaults applied, if those were computed.
+    pub(super) with_defaults: Option<Arc<Zeroizing<Vec<u8>>>>,
     /// Whether this is a token Secret that the cluster regenerates.
     pub(super) needs_new_token: bool,
-    /// The storage system's handle for a volume snapshot.
-    pub(super) snapshot_handle: Option<String>,
-    pub(super) adapted: ObjectAdaptation,
 }
 
 /// The grounds for proposing an action, weakest first.
@@ -179,8 +191,8 @@ impl KubePlan {
     /// Returns the wave index of each object.
     pub(super) fn wave_of_each(&self) -> Vec<usize> {
         let mut waves = vec![0; self.objects.len()];
-        for (wave, (_, places)) in self.waves.iter().enumerate() {
-            places.iter().for_each(|place| waves[*place] = wave);
+        for (wave, (_, indexes)) in self.waves.iter().enumerate() {
+            indexes.iter().for_each(|index| waves[*index] = wave);
         }
         waves
     }
@@ -203,7 +215,7 @@ impl PlannedObject {
             changes: &[],
             bytes: self.bytes.len() as u64,
             is_written: self.action.writes(),
-            is_companion: self.for_others,
+            is_companion: self.is_dependency,
             is_fixed: false,
             left_out: self.left_out,
             wave,
@@ -223,18 +235,10 @@ impl PlannedObject {
             name,
             bytes,
             version: "v1".to_owned(),
-            status: None,
-            is_with_status: false,
-            copied_from: None,
-            managers: None,
-            owners: Vec::new(),
             remark,
-            left_behind: Vec::new(),
-            for_others: true,
-            key: false,
-            snapshot_handle: None,
+            is_dependency: true,
+            backup: BackupDetails::default(),
             adapted: ObjectAdaptation::default(),
-            was_ending: false,
             left_out: None,
             ..self
         }
@@ -294,7 +298,7 @@ impl PlannedObject {
     }
 
     pub(super) const fn is_copy(&self) -> bool {
-        self.copied_from.is_some()
+        self.backup.copied_from.is_some()
     }
 }
 
@@ -315,10 +319,10 @@ pub(super) fn definition(object: &PlannedObject) -> Option<KindName> {
 /// An item selected for the restore.
 pub(super) struct SelectedObject {
     /// Its index in the manifest.
-    pub(super) place: usize,
+    pub(super) index: usize,
     pub(super) name: ObjectName,
-    /// See [`PlannedObject::for_others`].
-    pub(super) for_others: bool,
+    /// See [`PlannedObject::is_dependency`].
+    pub(super) is_dependency: bool,
 }
 
 /// A live object in the cluster.

@@ -29,26 +29,27 @@ pub(super) async fn remove_invalid_tokens(
     objects: &mut [PlannedObject],
 ) {
     let mut secrets = Vec::new();
-    for (place, object) in objects.iter().enumerate() {
+    for (index, object) in objects.iter().enumerate() {
         // Only token Secrets depend on a ServiceAccount, so this avoids parsing every Secret.
         let is_account = |owner: &ObjectName| owner.kind.is("", "ServiceAccount");
-        if !object.name.kind.is("", "Secret") || !object.owners.iter().any(is_account) {
+        if !object.name.kind.is("", "Secret") || !object.backup.owners.iter().any(is_account) {
             continue;
         }
         let Ok(secret) = serde_json::from_slice::<Value>(&object.bytes) else { continue };
         if let Some(account) = account_of(&object.name, &secret) {
-            secrets.push((place, secret, account));
+            secrets.push((index, secret, account));
         }
     }
-    let look = |(place, secret, account): (usize, Value, ObjectName)| async move {
-        (place, is_token_invalid(api, kinds, &account, &secret).await, secret)
+    let look = |(index, secret, account): (usize, Value, ObjectName)| async move {
+        (index, is_token_invalid(api, kinds, &account, &secret).await, secret)
     };
     let mut looking = stream::iter(secrets).map(look).buffer_unordered(MAX_CONCURRENT_LOOKUPS);
-    while let Some((place, is_dead, mut secret)) = looking.next().await {
+    while let Some((index, is_dead, mut secret)) = looking.next().await {
         if is_dead {
             remove_generated_keys(&mut secret);
-            let object = &mut objects[place];
-            (object.bytes, object.needs_new_token) = (normalize::encode(&secret).into(), true);
+            let object = &mut objects[index];
+            (object.bytes, object.target.needs_new_token) =
+                (normalize::encode(&secret).into(), true);
         }
     }
 }

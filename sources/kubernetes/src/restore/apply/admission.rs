@@ -59,7 +59,7 @@ pub(crate) fn adds_admission_settings(object: &PlannedObject) -> bool {
     let wanted =
         admission_keys(kind).and_then(|_| serde_json::from_slice::<Value>(&object.bytes).ok());
     wanted.is_some_and(|wanted| {
-        let live = object.live.as_ref().map(LiveObject::value).unwrap_or_default();
+        let live = object.target.live.as_ref().map(LiveObject::value).unwrap_or_default();
         let live = admission_settings(kind, &live);
         admission_settings(kind, &wanted).iter().any(|mark| !live.contains(mark))
     })
@@ -302,8 +302,8 @@ impl<'a> MissingObjects<'a> {
     }
 
     fn of(plan: &'a KubePlan, kinds: ServedKinds, done: &BTreeMap<usize, ObjectResult>) -> Self {
-        let has_failed = |(place, done): (&usize, &ObjectResult)| {
-            let object = &plan.objects[*place];
+        let has_failed = |(index, done): (&usize, &ObjectResult)| {
+            let object = &plan.objects[*index];
             let has_failed = done.outcome == ItemOutcome::Failed;
             (has_failed && object.action != RestoreAction::Conflict).then_some(&object.name)
         };
@@ -328,22 +328,22 @@ impl<'a> MissingObjects<'a> {
         let guards = guards
             .filter(|object| is_admission_control(&object.name) || adds_admission_settings(object));
         let guards: Vec<AdmissionScope> = guards.filter_map(|guard| self.scope_of(guard)).collect();
-        let mut asked: BTreeMap<&KindName, Vec<&ObjectName>> = BTreeMap::new();
+        let mut names_by_kind: BTreeMap<&KindName, Vec<&ObjectName>> = BTreeMap::new();
         for name in plan.left_out.iter().filter(|name| !is_admission_control(name)) {
             if kinds.get(&name.kind).is_some()
                 && guards.iter().any(|guarded| self.is_in_scope(guarded, name))
             {
-                asked.entry(&name.kind).or_default().push(name);
+                names_by_kind.entry(&name.kind).or_default().push(name);
             }
         }
-        if asked.is_empty() {
+        if names_by_kind.is_empty() {
             return;
         }
         let namespaces = KindName::new("", "Namespace");
         let Some(live) = list_existing(api, kinds, &namespaces).await else { return };
         let there_to_stay: HashSet<&str> = live.iter().map(|name| name.name.as_str()).collect();
         let mut left_out = Vec::new();
-        for (kind, names) in asked {
+        for (kind, names) in names_by_kind {
             let Some(live) = list_existing(api, kinds, kind).await else { continue };
             let exists = |name: &ObjectName| {
                 live.contains(name) && (name.namespace.is_none() || is_in(name, &there_to_stay))
@@ -354,8 +354,8 @@ impl<'a> MissingObjects<'a> {
     }
 
     fn find(&self, name: &ObjectName) -> Option<Value> {
-        let place = self.plan.objects.binary_search_by(|object| object.name.cmp(name)).ok()?;
-        serde_json::from_slice(&self.plan.objects[place].bytes).ok()
+        let index = self.plan.objects.binary_search_by(|object| object.name.cmp(name)).ok()?;
+        serde_json::from_slice(&self.plan.objects[index].bytes).ok()
     }
 
     fn scope_of(&self, guard: &PlannedObject) -> Option<AdmissionScope> {
@@ -397,7 +397,7 @@ impl<'a> MissingObjects<'a> {
 impl PlannedObject {
     /// Returns the object's path in the backup, before namespace mapping.
     pub(crate) fn backup_path(&self) -> String {
-        let (mut name, from) = (self.name.clone(), self.copied_from.clone());
+        let (mut name, from) = (self.name.clone(), self.backup.copied_from.clone());
         match (&mut name.namespace, from) {
             (Some(namespace), Some(from)) => *namespace = from,
             (None, Some(from)) => name.name = from,
@@ -419,7 +419,7 @@ impl ObjectResult {
     /// Records that an object exists but its admission settings are postponed.
     fn postpone_settings(&mut self, object: &PlannedObject, reason: &str) {
         self.waits = true;
-        if !object.for_others {
+        if !object.is_dependency {
             return self.mark_settings_missing(reason);
         }
         // The object was created only for its contents, so omitting the settings is not a failure.
@@ -448,10 +448,10 @@ impl PlanExecutor<'_> {
         done: &mut BTreeMap<usize, ObjectResult>,
     ) {
         let unfinished = done.iter().filter(|(_, result)| result.is_unfinished);
-        let places: Vec<usize> = unfinished.map(|(place, _)| *place).collect();
-        for place in places {
-            let object = &self.plan.objects[place];
-            let Some(first) = done.get_mut(&place) else { continue };
+        let indexes: Vec<usize> = unfinished.map(|(index, _)| *index).collect();
+        for index in indexes {
+            let object = &self.plan.objects[index];
+            let Some(first) = done.get_mut(&index) else { continue };
             if let Some(reason) = missing.postpone_reason(object) {
                 first.postpone_settings(object, &reason);
                 continue;
@@ -479,8 +479,8 @@ impl PlanExecutor<'_> {
             .ok_or("the cluster does not serve its kind")?;
         let existing =
             kind.read(self.api, &object.name).await.map_err(|error| error.to_string())?;
-        let live = Some(LiveObject::of(&kind, existing));
-        let again = PlannedObject { action: RestoreAction::Overwrite, live, ..object.clone() };
+        let mut again = PlannedObject { action: RestoreAction::Overwrite, ..object.clone() };
+        again.target.live = Some(LiveObject::of(&kind, existing));
         let done = self.write(&again).await;
         if done.outcome == ItemOutcome::Failed { Err(done.note) } else { Ok(done) }
     }
@@ -525,9 +525,9 @@ mod tests {
                 [("core/ConfigMap/shop/m", "configmaps", map), ("core/Pod/shop/p", "pods", pod)]
             {
                 let name = parse(path);
-                let asked =
+                let subject =
                     AdmissionSubject { name: &name, plural: Some(plural), labels: Some(&labels) };
-                assert_eq!(guarded.includes(asked), expected, "{guard} {value} {path}");
+                assert_eq!(guarded.includes(subject), expected, "{guard} {value} {path}");
             }
         }
     }

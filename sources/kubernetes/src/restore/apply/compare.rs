@@ -68,7 +68,7 @@ impl LiveObject {
     /// Returns the paths of the fields that differ from the planned object.
     pub(crate) fn differing_fields(&self, object: &PlannedObject) -> Vec<String> {
         let live = self.value();
-        let wanted = object.with_defaults.as_ref().unwrap_or(&object.bytes);
+        let wanted = object.target.with_defaults.as_ref().unwrap_or(&object.bytes);
         let mut wanted = serde_json::from_slice(wanted).unwrap_or_default();
         assigned_fields::fill(&object.name.kind, &live, &mut wanted);
         let fields = differing_fields(&live, &wanted, FIELDS_MAX);
@@ -96,7 +96,7 @@ impl LiveObject {
         for pointer in ["/status", "/metadata/finalizers"].into_iter().chain(volatile) {
             json_fields::remove(&mut value, pointer);
         }
-        if planned.is_some_and(|it| it.needs_new_token) {
+        if planned.is_some_and(|it| it.target.needs_new_token) {
             tokens::remove_generated_keys(&mut value);
         }
         normalize::encode(&value)
@@ -112,7 +112,7 @@ impl LiveObject {
         let owners = crate::restore::rules::order::owners(&planned.name, &self.value());
         assigned_fields::is_same(&planned.name.kind, &now, &before)
             || self.equals_ignoring_owners(&reviewed.bytes)
-                && owners.iter().all(|owner| planned.owners.contains(owner))
+                && owners.iter().all(|owner| planned.backup.owners.contains(owner))
             || self.matches(planned, &planned.bytes)
     }
 
@@ -157,7 +157,7 @@ impl ObjectObservation {
     };
 
     pub(crate) fn of(kind: &ServedKind, mut existing: Value, wanted: &PlannedObject) -> Self {
-        if wanted.needs_new_token {
+        if wanted.target.needs_new_token {
             tokens::remove_generated_keys(&mut existing);
         }
         let is_ending = existing["metadata"]["deletionTimestamp"].is_string();
@@ -171,9 +171,9 @@ impl ObjectObservation {
             managed_fields::is_unfinished(&existing),
         );
         let is_owned_by_restore = is_owned_by_restore
-            || wanted.managers.is_some() && managed_fields::has_no_managers(&existing);
+            || wanted.backup.managers.is_some() && managed_fields::has_no_managers(&existing);
         let keeps_status =
-            wanted.is_with_status || run_detection::is_finished(&kind.name, &existing);
+            wanted.backup.has_whole_status || run_detection::is_finished(&kind.name, &existing);
         let status = existing.get("status").filter(|_| keeps_status).cloned();
         let status = status.or_else(|| {
             operator_rules::essential_status(&kind.name, &existing).filter(|_| kind.has_status)
@@ -183,7 +183,7 @@ impl ObjectObservation {
         let is_it = |bytes: &[u8]| live.matches(wanted, bytes);
         let is_same = || {
             is_it(&status::with_inline_status(kind, wanted))
-                || wanted.with_defaults.as_ref().is_some_and(|wanted| is_it(wanted))
+                || wanted.target.with_defaults.as_ref().is_some_and(|wanted| is_it(wanted))
         };
         let (found, live) = match is_ending {
             true => (LiveObjectState::Ending, None),
@@ -245,18 +245,18 @@ pub(crate) type ObservationResult = Result<ObjectObservation, ApiFailure>;
 /// affect other kinds, but no more requests are sent once the server is unreachable.
 pub(crate) async fn observe(api: &KubeApi, objects: &[PlannedObject]) -> Vec<ObservationResult> {
     let mut groups: BTreeMap<String, (&ServedKind, Vec<usize>)> = BTreeMap::new();
-    for (place, object) in objects.iter().enumerate() {
+    for (index, object) in objects.iter().enumerate() {
         let Some(kind) = &object.kind else { continue };
-        groups.entry(kind.url(None)).or_insert_with(|| (kind, Vec::new())).1.push(place);
+        groups.entry(kind.url(None)).or_insert_with(|| (kind, Vec::new())).1.push(index);
     }
     let mut looks = vec![Ok(ObjectObservation::ABSENT); objects.len()];
     let silent = OnceLock::new();
     let mut looking = stream::iter(groups.into_values())
-        .map(|(kind, places)| observe_kind(api, kind, objects, places, &silent))
+        .map(|(kind, indexes)| observe_kind(api, kind, objects, indexes, &silent))
         .buffer_unordered(MAX_CONCURRENT_KINDS);
     while let Some(found) = looking.next().await {
-        for (place, look) in found {
-            looks[place] = look;
+        for (index, look) in found {
+            looks[index] = look;
         }
     }
     looks
@@ -268,17 +268,17 @@ async fn observe_kind(
     api: &KubeApi,
     kind: &ServedKind,
     objects: &[PlannedObject],
-    places: Vec<usize>,
+    indexes: Vec<usize>,
     silent: &OnceLock<ApiFailure>,
 ) -> Vec<(usize, ObservationResult)> {
     let all = |failure: &ApiFailure| {
-        places.iter().map(|place| (*place, Err(failure.clone()))).collect::<Vec<_>>()
+        indexes.iter().map(|index| (*index, Err(failure.clone()))).collect::<Vec<_>>()
     };
     if let Some(failure) = silent.get() {
         return all(failure);
     }
-    let listed = match places.len() > SINGLE_MAX {
-        true => Some(observe_by_listing(api, kind, objects, &places).await),
+    let listed = match indexes.len() > SINGLE_MAX {
+        true => Some(observe_by_listing(api, kind, objects, &indexes).await),
         false => None,
     };
     // A user with permissions in some namespaces cannot list across all of them.
@@ -286,16 +286,16 @@ async fn observe_kind(
     let looks = if let Some(listed) = listed {
         listed.unwrap_or_else(|failure| all(&failure))
     } else {
-        let single = |place: usize| async move {
-            let object = &objects[place];
+        let single = |index: usize| async move {
+            let object = &objects[index];
             let look = match kind.read(api, &object.name).await {
                 Ok(live) => Ok(ObjectObservation::of(kind, live, object)),
                 Err(ApiFailure::NotFound) => Ok(ObjectObservation::ABSENT),
                 Err(failure) => Err(failure),
             };
-            (place, look)
+            (index, look)
         };
-        stream::iter(places.clone())
+        stream::iter(indexes.clone())
             .map(single)
             .buffer_unordered(MAX_CONCURRENT_GETS)
             .collect()
@@ -316,10 +316,10 @@ async fn observe_by_listing(
     api: &KubeApi,
     kind: &ServedKind,
     objects: &[PlannedObject],
-    places: &[usize],
+    indexes: &[usize],
 ) -> Result<Vec<(usize, ObservationResult)>, ApiFailure> {
     let wanted: HashMap<_, usize> =
-        places.iter().map(|place| (&objects[*place].name, *place)).collect();
+        indexes.iter().map(|index| (&objects[*index].name, *index)).collect();
     let namespaces: HashSet<Option<&str>> =
         wanted.keys().map(|name| name.namespace.as_deref()).collect();
     let only = match namespaces.len() {
@@ -332,9 +332,9 @@ async fn observe_by_listing(
         .all(|listed| match listed {
             ListEvent::Begin => found.clear(),
             ListEvent::Object(live) => {
-                let place = name_of(kind, &live).and_then(|name| wanted.get(&name));
-                let Some(place) = place else { return };
-                found.push((*place, Ok(ObjectObservation::of(kind, *live, &objects[*place]))));
+                let index = name_of(kind, &live).and_then(|name| wanted.get(&name));
+                let Some(index) = index else { return };
+                found.push((*index, Ok(ObjectObservation::of(kind, *live, &objects[*index]))));
             }
         })
         .await;

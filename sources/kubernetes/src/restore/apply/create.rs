@@ -89,8 +89,11 @@ impl KubeObjectWriter<'_> {
         kind: &ServedKind,
         value: &Value,
     ) -> Option<Result<Value, ApiFailure>> {
-        let managers =
-            object.managers.as_deref().filter(|_| !self.dry_run && !object.is_unfinished)?;
+        let managers = object
+            .backup
+            .managers
+            .as_deref()
+            .filter(|_| !self.dry_run && !object.target.is_unfinished)?;
         let (manager, mut applied) =
             applied_configuration::reconstruct(&kind.name, value, managers)?;
         // No stored object has this version, so the request cannot overwrite one that was created
@@ -195,9 +198,9 @@ impl KubeObjectWriter<'_> {
     ) -> Result<Value, ApiFailure> {
         let namespace = object.name.namespace.as_deref();
         let (url, operation) = (kind.url(namespace), kind.describe_request("create", namespace));
-        let manager = match object.is_unfinished {
+        let manager = match object.target.is_unfinished {
             true => UNFINISHED_MANAGER,
-            false => managed_fields::creating_manager(value, object.managers.as_deref()),
+            false => managed_fields::creating_manager(value, object.backup.managers.as_deref()),
         };
         let parameters = PostParams { dry_run, field_manager: Some(manager.to_owned()) };
         let body = normalize::encode(value);
@@ -230,7 +233,7 @@ fn remove_create_rejected_fields(kind: &KindName, object: &mut Value, message: &
     }
     let is_named = |key: &String| {
         let places = [format!("annotations.{key}: "), format!("annotations[{key}]: ")];
-        places.iter().any(|place| message.contains(place))
+        places.iter().any(|index| message.contains(index))
     };
     let mut is_less = false;
     // This occurs while the old PriorityClass still exists or is still cached by the server.

@@ -111,7 +111,7 @@ pub(super) async fn apply(
         deletions.run(plan, DeletionTime::BeforeWrites, dry_run).await;
         work.wait_for_operators().await;
     }
-    for (phase, places) in &plan.waves {
+    for (phase, indexes) in &plan.waves {
         run.check_fence().await?;
         if begun.is_none() {
             begun = Some(work.resume_recreations().await);
@@ -121,9 +121,9 @@ pub(super) async fn apply(
             // its backend is not running.
             missing = Some(work.run_deferred_steps(&mut done).await);
         }
-        let mut wave = stream::iter(places.iter().copied())
-            .map(|place| {
-                let (work, object) = (&work, &plan.objects[place]);
+        let mut wave = stream::iter(indexes.iter().copied())
+            .map(|index| {
+                let (work, object) = (&work, &plan.objects[index]);
                 let missing = missing.as_ref().filter(|_| object.action.writes());
                 let waits = missing.and_then(|missing| missing.postpone_reason(object));
                 async move {
@@ -131,30 +131,30 @@ pub(super) async fn apply(
                         Some(reason) => ObjectResult::postponed(&reason),
                         None => work.restore_object(object).await,
                     };
-                    (place, done)
+                    (index, done)
                 }
             })
             .buffer_unordered(MAX_CONCURRENT_WRITES);
-        while let Some((place, result)) = wave.next().await {
-            event.items += u64::from(plan.objects[place].action.writes());
+        while let Some((index, result)) = wave.next().await {
+            event.items += u64::from(plan.objects[index].action.writes());
             if !dry_run {
                 run.progress.on(event);
             }
-            done.insert(place, result);
+            done.insert(index, result);
         }
         if dry_run {
             let mut earlier = work.earlier.write().await;
-            for place in places.iter().filter(|place| plan.objects[**place].action.writes()) {
-                match &done[place].prediction.rejection {
+            for index in indexes.iter().filter(|index| plan.objects[**index].action.writes()) {
+                match &done[index].prediction.rejection {
                     Some((_, failure)) if failure.is_connection_failure() => {
                         return Err(failure.clone().into());
                     }
-                    _ if done[place].outcome == ItemOutcome::Failed => {}
-                    _ => earlier.add(&plan.objects[*place]),
+                    _ if done[index].outcome == ItemOutcome::Failed => {}
+                    _ => earlier.add(&plan.objects[*index]),
                 }
             }
         } else if *phase == KubeRestorePhase::Definitions {
-            work.wait_until_served(places).await;
+            work.wait_until_served(indexes).await;
         }
     }
     if missing.is_none() {
@@ -187,16 +187,16 @@ impl AppliedPlan {
         let mut report = TargetReport { compared: self.compared, ..TargetReport::default() };
         let waiting = self.done.iter().filter(|(_, result)| result.waits);
         let waiting: Vec<String> =
-            waiting.map(|(place, _)| plan.objects[*place].backup_path()).collect();
-        for (place, object) in plan.objects.iter().enumerate() {
-            let Some(done) = self.done.remove(&place) else { continue };
+            waiting.map(|(index, _)| plan.objects[*index].backup_path()).collect();
+        for (index, object) in plan.objects.iter().enumerate() {
+            let Some(done) = self.done.remove(&index) else { continue };
             let ObjectResult { outcome, note, lacks, expected, .. } = done;
             let notes = Some(note).filter(|note| !note.is_empty()).into_iter().chain(lacks);
-            let notes = notes.chain(object.left_behind.iter().cloned());
+            let notes = notes.chain(object.backup.left_behind.iter().cloned());
             let note = notes.collect::<Vec<_>>().join("; ");
             let path = object.path.clone();
             report.bytes_written += expected.map_or(0, |(_, bytes)| bytes.len() as u64);
-            report.items.push(ItemReport { path, outcome, note, wave: waves[place] });
+            report.items.push(ItemReport { path, outcome, note, wave: waves[index] });
         }
         volume_data::add_to(&mut report, plan);
         self.deletions.add_to(&mut report);
@@ -321,7 +321,7 @@ impl PlanExecutor<'_> {
 
     async fn restore_object(&self, object: &PlannedObject) -> ObjectResult {
         let outcome = match object.action {
-            RestoreAction::Create if object.is_unfinished => {
+            RestoreAction::Create if object.target.is_unfinished => {
                 let made = ObjectResult::new(ItemOutcome::Created, "");
                 return ObjectResult { is_unfinished: true, ..made };
             }
@@ -342,10 +342,10 @@ impl PlanExecutor<'_> {
             RestoreAction::Unchanged => {
                 let mut done = ObjectResult::new(ItemOutcome::Unchanged, "");
                 // An earlier restore was interrupted before these steps.
-                if let (true, Some(kind)) = (object.lacks_status, &object.kind) {
+                if let (true, Some(kind)) = (object.target.lacks_status, &object.kind) {
                     self.write_status(object, kind, None, &mut done).await;
                 }
-                if let (true, Some(kind)) = (object.is_owned_by_restore, &object.kind) {
+                if let (true, Some(kind)) = (object.target.is_owned_by_restore, &object.kind) {
                     self.restore_field_managers(object, kind, None, &mut done).await;
                 }
                 return done;
@@ -390,7 +390,7 @@ impl PlanExecutor<'_> {
         let owners = owner_uids(&value);
         let add_status = |value: &mut Value| {
             // Without a status subresource, the status is an ordinary field.
-            if let (false, Some(status)) = (kind.has_status, &object.status) {
+            if let (false, Some(status)) = (kind.has_status, &object.backup.status) {
                 value["status"] = serde_json::from_slice(status).unwrap_or_default();
             }
         };
@@ -399,12 +399,12 @@ impl PlanExecutor<'_> {
         if object.action == RestoreAction::Create {
             whole = admission::defer_admission_settings(&kind.name, &mut value);
             if whole.is_some() {
-                object.to_mut().is_unfinished = true;
+                object.to_mut().target.is_unfinished = true;
             }
             add_status(&mut value);
         }
         let object = &*object;
-        if object.action == RestoreAction::Create && object.uid.is_some() {
+        if object.action == RestoreAction::Create && object.target.uid.is_some() {
             // This restore has already created the object, and its controller may own these fields now.
             for pointer in &object.adapted.volatile {
                 json_fields::remove(&mut value, pointer);
@@ -415,7 +415,7 @@ impl PlanExecutor<'_> {
             RestoreAction::Create => ItemOutcome::Created,
             _ => ItemOutcome::Overwritten,
         };
-        if let (Err(ApiFailure::Invalid(message)), Some(live)) = (&result, &object.live)
+        if let (Err(ApiFailure::Invalid(message)), Some(live)) = (&result, &object.target.live)
             && is_immutable(message)
         {
             outcome = ItemOutcome::Recreated;
@@ -437,7 +437,7 @@ impl PlanExecutor<'_> {
             Ok(written) => {
                 if let Some(uid) = written["metadata"]["uid"].as_str() {
                     self.uids.write().await.insert(object.name.clone(), Some(uid.to_owned()));
-                    let is_new = object.live.as_ref().is_some_and(|live| live.uid != uid);
+                    let is_new = object.target.live.as_ref().is_some_and(|live| live.uid != uid);
                     if is_new && outcome == ItemOutcome::Overwritten {
                         notes.push("it was deleted after planning, and has a new UID".to_owned());
                     }
@@ -457,7 +457,7 @@ impl PlanExecutor<'_> {
                 let done = ObjectResult::new(outcome, notes.join("; "));
                 let mut done = ObjectResult { expected, owners, lacks, is_unfinished, ..done };
                 let mut existing = Some(written);
-                if outcome != ItemOutcome::Overwritten || object.lacks_status {
+                if outcome != ItemOutcome::Overwritten || object.target.lacks_status {
                     let metadata =
                         existing.as_ref().and_then(|existing| existing.get("metadata")).cloned();
                     if self.write_status(object, &kind, metadata, &mut done).await {
@@ -489,8 +489,8 @@ impl PlanExecutor<'_> {
         if self.dry_run {
             return done.prediction.steps.push("its field managers are restored".to_owned());
         }
-        let before = object.live.as_ref().and_then(|live| live.managers.as_ref());
-        let wanted = object.managers.as_deref().or(before);
+        let before = object.target.live.as_ref().and_then(|live| live.managers.as_ref());
+        let wanted = object.backup.managers.as_deref().or(before);
         let given = self.sender.return_ownership(&object.name, kind, existing, wanted).await;
         if let Err(failure) = given
             && failure != ApiFailure::NotFound
@@ -511,7 +511,7 @@ impl PlanExecutor<'_> {
         metadata: Option<Value>,
         done: &mut ObjectResult,
     ) -> bool {
-        let status = object.status.as_ref().filter(|it| kind.has_status && it[..] != *b"{}");
+        let status = object.backup.status.as_ref().filter(|it| kind.has_status && it[..] != *b"{}");
         let Some(status) = status else { return false };
         if self.dry_run {
             done.prediction.steps.push("its status is restored".to_owned());
@@ -526,13 +526,14 @@ impl PlanExecutor<'_> {
     }
 
     /// Waits until the server serves the kinds of these CRDs.
-    async fn wait_until_served(&self, places: &[usize]) {
-        let waited = places.iter().map(|place| &self.plan.objects[*place]);
+    async fn wait_until_served(&self, indexes: &[usize]) {
+        let waited = indexes.iter().map(|index| &self.plan.objects[*index]);
         if !waited.into_iter().any(|object| object.action.writes()) {
             return;
         }
         // Until the server has loaded a changed schema, it prunes objects with the previous one.
-        if places.iter().any(|place| self.plan.objects[*place].action == RestoreAction::Overwrite) {
+        if indexes.iter().any(|index| self.plan.objects[*index].action == RestoreAction::Overwrite)
+        {
             tokio::time::sleep(SCHEMA_DELAY).await;
         }
         let missing = |kinds: &ServedKinds| {
@@ -557,10 +558,10 @@ impl PlanExecutor<'_> {
 /// failure is recorded for its object, so the report of the writes is never lost.
 pub(super) async fn compare(plan: &KubePlan, applied: &mut AppliedPlan) {
     let AppliedPlan { done, kinds, compared, .. } = applied;
-    let mut places = Vec::new();
+    let mut indexes = Vec::new();
     let mut expected = Vec::new();
-    for (place, result) in done.iter() {
-        let planned = &plan.objects[*place];
+    for (index, result) in done.iter() {
+        let planned = &plan.objects[*index];
         let mut object = planned.clone();
         // An object that is still paused does not match the backup.
         object.adapted.pause = None;
@@ -572,13 +573,13 @@ pub(super) async fn compare(plan: &KubePlan, applied: &mut AppliedPlan) {
             None if planned.action == RestoreAction::Unchanged => {}
             None => continue,
         }
-        places.push(*place);
+        indexes.push(*index);
         expected.push(object);
     }
     let mut looks = compare::observe(&plan.api, &expected).await;
-    for ((place, object), look) in places.iter().zip(&expected).zip(&looks) {
-        let (Some(result), Ok(look)) = (done.get_mut(place), look) else { continue };
-        let as_sent = (object.bytes != plan.objects[*place].bytes).then_some(&*object.bytes);
+    for ((index, object), look) in indexes.iter().zip(&expected).zip(&looks) {
+        let (Some(result), Ok(look)) = (done.get_mut(index), look) else { continue };
+        let as_sent = (object.bytes != plan.objects[*index].bytes).then_some(&*object.bytes);
         result.observed = look.live.as_ref().map(|live| &live.bytes).or(as_sent).cloned();
     }
     server_defaults::ignore_new_defaults(
@@ -589,8 +590,8 @@ pub(super) async fn compare(plan: &KubePlan, applied: &mut AppliedPlan) {
         ConflictPolicy::Skip,
     )
     .await;
-    for ((place, object), look) in places.iter().zip(&expected).zip(looks) {
-        let Some(result) = done.get_mut(place) else { continue };
+    for ((index, object), look) in indexes.iter().zip(&expected).zip(looks) {
+        let Some(result) = done.get_mut(index) else { continue };
         let (outcome, difference) = match look {
             Ok(ObjectObservation { found: LiveObjectState::Same, .. }) => {
                 *compared += 1;

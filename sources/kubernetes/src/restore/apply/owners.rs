@@ -20,12 +20,15 @@ impl PlanExecutor<'_> {
     /// Returns whether an otherwise unchanged object refers to a deleted object: a recreated owner,
     /// which would get it garbage-collected, or a volume's former PVC.
     pub(crate) async fn is_stale(&self, object: &PlannedObject) -> bool {
-        if object.is_released || object.owners.is_empty() || !self.plan.may_relink(object) {
-            return object.is_released;
+        if object.target.is_released
+            || object.backup.owners.is_empty()
+            || !self.plan.may_relink(object)
+        {
+            return object.target.is_released;
         }
         let mut value: Value = serde_json::from_slice(&object.bytes).unwrap_or_default();
         let _ = self.resolve_owners(&object.name, &mut value).await;
-        owner_uids(&value).iter().any(|uid| !object.owner_uids.contains(uid))
+        owner_uids(&value).iter().any(|uid| !object.target.owner_uids.contains(uid))
     }
 
     /// Rewrites such an object so that it refers to the current objects.
@@ -48,15 +51,17 @@ impl PlanExecutor<'_> {
                         "it changed after the restore was planned, and was not overwritten",
                     );
                 }
-                again.live = Some(LiveObject::of(kind, existing));
+                again.target.live = Some(LiveObject::of(kind, existing));
                 again.action = RestoreAction::Overwrite;
             }
-            Err(ApiFailure::NotFound) => (again.action, again.uid) = (RestoreAction::Create, None),
+            Err(ApiFailure::NotFound) => {
+                (again.action, again.target.uid) = (RestoreAction::Create, None)
+            }
             Err(failure) => return ObjectResult::failed(failure.to_string()),
         }
         let mut done = self.write(&again).await;
         if done.note.is_empty() || done.prediction.is_unvalidated {
-            let cause = match (object.is_released, object.owner_uids.is_empty()) {
+            let cause = match (object.target.is_released, object.target.owner_uids.is_empty()) {
                 (true, _) => "its claimRef to the UID of a deleted PVC is cleared",
                 (false, true) => "its missing owner reference is added",
                 (false, false) => "its reference to the UID of a deleted owner is updated",
@@ -70,12 +75,13 @@ impl PlanExecutor<'_> {
     /// Updates the owner references of objects that were created before their owners, or whose
     /// owners were recreated.
     pub(crate) async fn update_owner_references(&self, done: &mut BTreeMap<usize, ObjectResult>) {
-        let owned =
-            |(place, _): &(&usize, &ObjectResult)| !self.plan.objects[**place].owners.is_empty();
+        let owned = |(index, _): &(&usize, &ObjectResult)| {
+            !self.plan.objects[**index].backup.owners.is_empty()
+        };
         let renewed = stream::iter(done.iter().filter(owned))
-            .map(|(place, result)| async move {
-                let object = &self.plan.objects[*place];
-                Some((*place, self.update_owners_of(object, result).await?))
+            .map(|(index, result)| async move {
+                let object = &self.plan.objects[*index];
+                Some((*index, self.update_owners_of(object, result).await?))
             })
             .buffer_unordered(MAX_CONCURRENT_WRITES);
         let renewed: Vec<Option<(usize, ObjectResult)>> = renewed.collect().await;
@@ -103,9 +109,9 @@ impl PlanExecutor<'_> {
         }
         let named = if result.owners.is_empty() {
             // A server-side apply adds the references without disturbing concurrent changes.
-            let uid = self.uid(&object.name).await.ok().flatten();
-            let again =
-                PlannedObject { action: RestoreAction::Create, live: None, uid, ..object.clone() };
+            let mut again = PlannedObject { action: RestoreAction::Create, ..object.clone() };
+            again.target.live = None;
+            again.target.uid = self.uid(&object.name).await.ok().flatten();
             self.write(&again).await
         } else {
             self.refresh_references(object).await
@@ -143,9 +149,9 @@ impl PlanExecutor<'_> {
     /// [`Self::resolve_owners`].
     fn is_planned_owner(&self, object: &PlannedObject, owner: &str) -> bool {
         let is_it = |name: &&ObjectName| format!("{}/{}", name.kind.kind, name.name) == owner;
-        object.owners.iter().filter(is_it).any(|name| {
+        object.backup.owners.iter().filter(is_it).any(|name| {
             let planned = self.plan.objects.binary_search_by(|object| object.name.cmp(name));
-            planned.is_ok_and(|place| self.plan.objects[place].action.writes())
+            planned.is_ok_and(|index| self.plan.objects[index].action.writes())
         })
     }
 
@@ -184,7 +190,7 @@ impl PlanExecutor<'_> {
             return Ok(uid.clone());
         }
         let planned = self.plan.objects.binary_search_by(|object| object.name.cmp(name)).ok();
-        if let Some(uid) = planned.and_then(|place| self.plan.objects[place].uid.clone()) {
+        if let Some(uid) = planned.and_then(|index| self.plan.objects[index].target.uid.clone()) {
             return Ok(Some(uid));
         }
         let kind = self.kinds.read().await.get(&name.kind).cloned();

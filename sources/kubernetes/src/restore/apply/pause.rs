@@ -79,7 +79,7 @@ impl PlanExecutor<'_> {
             {
                 result.is_resumed = true;
                 batches
-                    .entry((object.owners.is_empty(), object.adapted.order))
+                    .entry((object.backup.owners.is_empty(), object.adapted.order))
                     .or_default()
                     .push((object, patch, result));
             }
@@ -164,7 +164,7 @@ impl PlanExecutor<'_> {
         patch: &TemporaryPatch,
     ) -> Result<Option<Value>, ApiFailure> {
         let (Some(field), Some(status), true) =
-            (&object.adapted.status_generation, &object.status, kind.has_status)
+            (&object.adapted.status_generation, &object.backup.status, kind.has_status)
         else {
             return Ok(None);
         };

@@ -207,7 +207,7 @@ impl PlanExecutor<'_> {
         let kinds = self.kinds.read().await.clone();
         for noted in all.iter().filter(|_| !self.dry_run) {
             let Some(object) = self.restored(&noted.owner) else { continue };
-            let is_gone = object.uid.as_ref() != Some(&noted.note.uid);
+            let is_gone = object.target.uid.as_ref() != Some(&noted.note.uid);
             if is_gone && self.exists_or_can_be_created(object, &kinds).await {
                 let _ = self.delete_orphans(noted, &kinds).await;
             }
@@ -224,8 +224,8 @@ impl PlanExecutor<'_> {
         let kinds = self.kinds.read().await.clone();
         for noted in all {
             if self.dry_run {
-                let place = self.plan.objects.binary_search_by(|o| o.name.cmp(&noted.owner));
-                if let Some(done) = place.ok().and_then(|place| done.get_mut(&place)) {
+                let index = self.plan.objects.binary_search_by(|o| o.name.cmp(&noted.owner));
+                if let Some(done) = index.ok().and_then(|index| done.get_mut(&index)) {
                     done.prediction.steps.push("its interrupted recreation is finished".to_owned());
                     done.lacks.push(noted.describe_completion());
                 }
@@ -236,9 +236,9 @@ impl PlanExecutor<'_> {
             if uid != noted.note.uid {
                 let mut left = self.delete_orphans(&noted, &kinds).await;
                 left = self.reattach_dependents(&noted.owner, &noted.owned(&kinds)).await.or(left);
-                let place = self.plan.objects.binary_search_by(|o| o.name.cmp(&noted.owner));
+                let index = self.plan.objects.binary_search_by(|o| o.name.cmp(&noted.owner));
                 if let Some(left) = left {
-                    if let Some(done) = place.ok().and_then(|place| done.get_mut(&place)) {
+                    if let Some(done) = index.ok().and_then(|index| done.get_mut(&index)) {
                         done.lacks.push(left);
                     }
                     continue;
@@ -250,14 +250,14 @@ impl PlanExecutor<'_> {
 
     /// Returns the planned object if it will match the backup after the restore.
     fn restored(&self, name: &ObjectName) -> Option<&PlannedObject> {
-        let place = self.plan.objects.binary_search_by(|object| object.name.cmp(name)).ok()?;
-        let object = &self.plan.objects[place];
+        let index = self.plan.objects.binary_search_by(|object| object.name.cmp(name)).ok()?;
+        let object = &self.plan.objects[index];
         (object.action.writes() || object.action == RestoreAction::Unchanged).then_some(object)
     }
 
     /// Returns whether the object exists or a dry run shows that it can be created.
     async fn exists_or_can_be_created(&self, object: &PlannedObject, kinds: &ServedKinds) -> bool {
-        if object.uid.is_some() {
+        if object.target.uid.is_some() {
             return true;
         }
         let Some(kind) = served(kinds, object) else { return false };

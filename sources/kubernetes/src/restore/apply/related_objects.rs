@@ -17,9 +17,9 @@ use crate::api::{ApiFailure, KubeApi};
 use crate::objects::json_fields;
 use crate::objects::name::ObjectName;
 use crate::objects::operator_rules::RelatedObjects;
-use crate::restore::KubeOptions;
 use crate::restore::plan::{DeletionTime, KubePlan, PlannedDeletion, StatusPause};
 use crate::restore::rules::decide;
+use crate::restore::{KubeOptions, RestoreCaller};
 
 /// Time for an operator to see a change. It watches each kind separately, so it could otherwise see a
 /// later change to another kind first.
@@ -66,7 +66,7 @@ pub(in crate::restore) async fn add_to_plan(plan: &mut KubePlan, options: &KubeO
                     }
                     continue;
                 }
-                if options.is_automatic {
+                if options.caller == RestoreCaller::Agent {
                     warn(format!("an automatic restore does not change it, so {reason}"), &name);
                 } else if !related.delete {
                     let patch = Value::from(related.pause_status.clone());

@@ -41,17 +41,17 @@ pub(crate) async fn ignore_new_defaults(
         matches!(look, Ok(ObjectObservation { found: LiveObjectState::Different, .. }))
     };
     let mut groups: BTreeMap<String, (ServedKind, Vec<usize>)> = BTreeMap::new();
-    for (place, object) in objects.iter().enumerate() {
-        let Some(kind) = object.kind.as_ref().filter(|_| is_different(&looks[place])) else {
+    for (index, object) in objects.iter().enumerate() {
+        let Some(kind) = object.kind.as_ref().filter(|_| is_different(&looks[index])) else {
             continue;
         };
-        groups.entry(kind.url(None)).or_insert_with(|| (kind.clone(), Vec::new())).1.push(place);
+        groups.entry(kind.url(None)).or_insert_with(|| (kind.clone(), Vec::new())).1.push(index);
     }
     let overwrites = matches!(policy, ConflictPolicy::Overwrite | ConflictPolicy::Recreate);
-    for (kind, places) in groups.into_values() {
+    for (kind, indexes) in groups.into_values() {
         let definition = match selected_index(objects, &storage_version::definition_of(&kind)) {
-            Some(place) if overwrites && is_different(&looks[place]) => {
-                serde_json::from_slice(&objects[place].bytes).ok()
+            Some(index) if overwrites && is_different(&looks[index]) => {
+                serde_json::from_slice(&objects[index].bytes).ok()
             }
             _ if kind.name.is_extension() => storage_version::definition(api, kinds, &kind).await,
             _ => None,
@@ -59,31 +59,31 @@ pub(crate) async fn ignore_new_defaults(
         let schema =
             definition.map(|definition| schema_defaults::schema(&definition, &kind.version));
         let (planned, seen) = (&*objects, &*looks);
-        let asking = places.into_iter().filter_map(|place| {
-            let live = seen[place].as_ref().ok()?.live.as_ref()?;
-            let whole = with_defaults(api, &kind, &planned[place], live, schema.as_ref());
-            Some(async move { (place, whole.await) })
+        let asking = indexes.into_iter().filter_map(|index| {
+            let live = seen[index].as_ref().ok()?.live.as_ref()?;
+            let whole = with_defaults(api, &kind, &planned[index], live, schema.as_ref());
+            Some(async move { (index, whole.await) })
         });
         let asking: Vec<_> = asking.collect();
         let found: Vec<(usize, Option<Value>)> =
             stream::iter(asking).buffer_unordered(MAX_CONCURRENT_DRY_RUNS).collect().await;
-        for (place, whole) in found {
+        for (index, whole) in found {
             let Some(whole) = whole.map(|whole| normalize::encode(&whole)) else { continue };
-            if let Ok(seen) = &mut looks[place]
+            if let Ok(seen) = &mut looks[index]
                 && let Some(live) = &seen.live
-                && live.matches(&objects[place], &whole)
+                && live.matches(&objects[index], &whole)
             {
                 (seen.found, seen.live) = (LiveObjectState::Same, None);
             }
-            objects[place].with_defaults = Some(Arc::new(whole));
+            objects[index].target.with_defaults = Some(Arc::new(whole));
         }
     }
 }
 
 /// Returns the index of an object that was selected directly.
 fn selected_index(objects: &[PlannedObject], name: &ObjectName) -> Option<usize> {
-    let place = objects.binary_search_by(|object| object.name.cmp(name)).ok()?;
-    (!objects[place].for_others).then_some(place)
+    let index = objects.binary_search_by(|object| object.name.cmp(name)).ok()?;
+    (!objects[index].is_dependency).then_some(index)
 }
 
 /// Returns the object with server defaults applied, if there may be any. `schema` is `None` if no

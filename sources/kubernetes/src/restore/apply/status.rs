@@ -29,7 +29,7 @@ pub(crate) fn with_inline_status(
     kind: &ServedKind,
     object: &PlannedObject,
 ) -> Arc<Zeroizing<Vec<u8>>> {
-    let status = object.status.as_ref().filter(|_| kind.has_status_as_content());
+    let status = object.backup.status.as_ref().filter(|_| kind.has_status_as_content());
     let Some(status) = status else { return object.bytes.clone() };
     let read = |bytes: &[u8]| serde_json::from_slice::<Value>(bytes).unwrap_or_default();
     let mut value = read(&object.bytes);
@@ -41,7 +41,7 @@ pub(crate) fn with_inline_status(
 /// copies and finished runs need this before the kind is served.
 pub(crate) fn kinds_with_inline_status(objects: &[PlannedObject]) -> HashSet<KindName> {
     let asks = |object: &PlannedObject| {
-        object.status.is_some() && (object.is_copy() || object.is_finished_run())
+        object.backup.status.is_some() && (object.is_copy() || object.is_finished_run())
     };
     if !objects.iter().any(asks) {
         return HashSet::new();
@@ -156,7 +156,7 @@ mod tests {
     #[test]
     fn kubernetes_definitions_without_status_subresource_are_detected() {
         let subresource = json!({"status": {}});
-        let of = |subresources: &Value, is_served: bool| {
+        let kind_of = |subresources: &Value, is_served: bool| {
             kind_without_subresource(
                 &json!({"spec": {"group": "port.example", "names": {"kind": "Crane"},
                 "versions": [{"name": "v1", "subresources": subresource},
@@ -170,7 +170,7 @@ mod tests {
             (&Value::Null, true, &crane),
             (&Value::Null, false, &None),
         ] {
-            assert_eq!(of(subresources, is_served), *expected, "{subresources}");
+            assert_eq!(kind_of(subresources, is_served), *expected, "{subresources}");
         }
     }
 }

@@ -101,11 +101,11 @@ fn refine(plan: &KubePlan, predicted: &AppliedPlan) -> KubeValidation {
     let mut refined = HashMap::new();
     let mut warnings: Vec<(&str, &str)> = Vec::new();
     let (mut unvalidated, mut relaxable) = (Vec::new(), Vec::new());
-    for (place, result) in &predicted.done {
-        let object = &plan.objects[*place];
+    for (index, result) in &predicted.done {
+        let object = &plan.objects[*index];
         // The plan already has the warnings of rules and transforms.
         let is_new = |note: &&String| !object.adapted.warnings.contains(note);
-        let mut notes: Vec<&String> = object.left_behind.iter().filter(is_new).collect();
+        let mut notes: Vec<&String> = object.backup.left_behind.iter().filter(is_new).collect();
         let is_accepted = !matches!(result.outcome, ItemOutcome::Failed | ItemOutcome::Skipped);
         if is_accepted {
             notes.extend(&result.lacks);
@@ -185,13 +185,13 @@ impl KubePlan {
     /// A validated plan must list that write, unless the restore itself replaces the owner.
     pub(crate) fn may_relink(&self, object: &PlannedObject) -> bool {
         let is_written = |name: &ObjectName| {
-            let place = self.objects.binary_search_by(|object| object.name.cmp(name));
-            place.is_ok_and(|place| self.objects[place].action.writes())
+            let index = self.objects.binary_search_by(|object| object.name.cmp(name));
+            index.is_ok_and(|index| self.objects[index].action.writes())
         };
         let listed = self.validation.refined.get(&object.name);
         !self.validation.is_done
             || listed.is_some_and(|(action, _)| action.writes())
-            || object.owners.iter().any(is_written)
+            || object.backup.owners.iter().any(is_written)
     }
 }
 
@@ -241,7 +241,7 @@ impl PlanExecutor<'_> {
             && !needs_full_response(&object.name.kind)
             && object.adapted.untransformed.is_none()
             && object.adapted.rules.is_empty()
-            && object.owners.is_empty()
+            && object.backup.owners.is_empty()
             && object.remark.is_empty()
             && !object.is_copy();
         if !is_plain {
@@ -315,7 +315,8 @@ impl PlanExecutor<'_> {
         let step = if object.action.writes() && pause.is_some_and(|patch| patch.is_applied) {
             "it is written with a temporary patch, which is reverted once the other objects exist"
         } else {
-            let kind = served(&*self.kinds.read().await, object).filter(|_| object.lacks_status);
+            let kind =
+                served(&*self.kinds.read().await, object).filter(|_| object.target.lacks_status);
             let Some(kind) = kind else { return Ok(()) };
             if !kind.read(self.api, &object.name).await.is_ok_and(|live| is_patched(&live)) {
                 return Ok(());

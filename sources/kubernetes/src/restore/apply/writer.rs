@@ -62,7 +62,8 @@ impl<'a> KubeObjectWriter<'a> {
         let mut tries = 0;
         loop {
             let result = self.send_once(&object, kind, value).await;
-            let (Err(ApiFailure::Conflict(_)), Some(planned)) = (&result, &object.live) else {
+            let (Err(ApiFailure::Conflict(_)), Some(planned)) = (&result, &object.target.live)
+            else {
                 return result;
             };
             let now = LiveObject::of(kind, kind.read(self.api, &object.name).await?);
@@ -70,7 +71,7 @@ impl<'a> KubeObjectWriter<'a> {
             if !now.may_replace(planned, &object) || tries > CONFLICTS_MAX {
                 return result;
             }
-            object.to_mut().live = Some(now);
+            object.to_mut().target.live = Some(now);
         }
     }
 
@@ -80,9 +81,10 @@ impl<'a> KubeObjectWriter<'a> {
         kind: &ServedKind,
         value: &Value,
     ) -> Result<Value, ApiFailure> {
-        let live = object.live.as_ref().filter(|_| object.action == RestoreAction::Overwrite);
+        let live =
+            object.target.live.as_ref().filter(|_| object.action == RestoreAction::Overwrite);
         let Some(live) = live else {
-            return match &object.uid {
+            return match &object.target.uid {
                 // The object was created earlier in this restore, so keep concurrent changes.
                 Some(_) => self.apply(&object.name, kind, value, None).await,
                 None => self.create_or_apply(object, kind, value).await,
@@ -97,7 +99,7 @@ impl<'a> KubeObjectWriter<'a> {
         };
         // An apply would add a second owner next to the deleted one, which the server rejects.
         let owners = owner_uids(value);
-        let has_lost_owners = object.owner_uids.iter().any(|uid| !owners.contains(uid));
+        let has_lost_owners = object.target.owner_uids.iter().any(|uid| !owners.contains(uid));
         let written = if has_lost_owners {
             as_it_is().await?
         } else {
@@ -363,8 +365,8 @@ fn readable_as_yaml(json: &[u8]) -> Zeroizing<Vec<u8>> {
     let escaped = text.matches(is_read_otherwise).count() * "\\u0000".len();
     let mut out = Zeroizing::new(Vec::with_capacity(text.len() + escaped));
     let mut rest = &*text;
-    while let Some(place) = rest.find(is_read_otherwise) {
-        let (plain, found) = rest.split_at(place);
+    while let Some(index) = rest.find(is_read_otherwise) {
+        let (plain, found) = rest.split_at(index);
         out.extend_from_slice(plain.as_bytes());
         let mut characters = found.chars();
         if let Some(character) = characters.next() {

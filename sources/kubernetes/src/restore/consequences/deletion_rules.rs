@@ -76,8 +76,13 @@ impl<'a> DeletionRules<'a> {
             graph,
             proposal,
             planned: objects.iter().map(|object| &object.name).collect(),
-            released: written().filter(|it| it.owners.is_empty()).map(|it| &it.name).collect(),
-            owned: linked.flat_map(|it| it.owners.iter().map(|owner| (owner, &it.name))).collect(),
+            released: written()
+                .filter(|it| it.backup.owners.is_empty())
+                .map(|it| &it.name)
+                .collect(),
+            owned: linked
+                .flat_map(|it| it.backup.owners.iter().map(|owner| (owner, &it.name)))
+                .collect(),
             users,
         }
     }

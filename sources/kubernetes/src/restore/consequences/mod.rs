@@ -257,7 +257,7 @@ async fn check_cascades(plan: &mut KubePlan, options: &KubeOptions) {
         others.sort();
         let claim = others.iter().find(|name| decide::is_claim(name));
         let claim = claim.filter(|_| options.on_data_loss != DataLossPolicy::Allow);
-        let live = plan.index_of(root).and_then(|index| plan.objects[index].live.as_ref());
+        let live = plan.index_of(root).and_then(|index| plan.objects[index].target.live.as_ref());
         let of_operator = live.filter(|_| !is_required).and_then(|live| {
             let by_rule = rules.reason_to_keep(&root.kind, &[], &live.value(), false);
             by_rule.filter(|_| root.kind.is_extension()).or_else(|| graph.operator_obstacle(root))

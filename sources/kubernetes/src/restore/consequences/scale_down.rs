@@ -37,7 +37,9 @@ fn ordinals(set: &Value) -> Range<u64> {
 /// Returns the StatefulSet that a write scales, as it is and as it will be.
 async fn scaled_set(plan: &KubePlan, object: &PlannedObject) -> Option<(Option<Value>, Value)> {
     match object.name.kind.kind.as_str() {
-        "StatefulSet" => Some((object.live.as_ref().map(|live| live.value()), object.value())),
+        "StatefulSet" => {
+            Some((object.target.live.as_ref().map(|live| live.value()), object.value()))
+        }
         "HorizontalPodAutoscaler" => {
             let scaler = object.value();
             let target = &scaler["spec"]["scaleTargetRef"];

@@ -35,13 +35,13 @@ pub(super) async fn pruned_objects(
     deleted: &BTreeSet<ObjectName>,
 ) -> Option<DataLoss> {
     let object = &mut plan.objects[index];
-    let (live, wanted) = (object.live.as_ref()?.value(), object.value());
+    let (live, wanted) = (object.target.live.as_ref()?.value(), object.value());
     let kind = terminating::crd_kind(&object.name, &live)?;
     let (served, still_served) = (names_with(&live, "served"), names_with(&wanted, "served"));
     let lost: Vec<_> = served.iter().filter(|it| !still_served.contains(it)).collect();
     if !lost.is_empty() {
         let note = format!("its objects can no longer be read as {}", join_names(lost));
-        object.left_behind.push(note);
+        object.backup.left_behind.push(note);
     }
     // The server rejects a CRD that lacks the current storage version.
     let stored = *names_with(&live, "storage").first()?;

@@ -332,9 +332,10 @@ pub(crate) fn finish(objects: &mut [PlannedObject], options: &KubeOptions) {
             pause.is_applied = object.action == RestoreAction::Create || !pause.is_rollout;
         }
         if object.action == RestoreAction::Skip
-            && object.live.as_ref().is_some_and(|it| is_patched(&it.value()))
+            && object.target.live.as_ref().is_some_and(|it| is_patched(&it.value()))
         {
             object
+                .backup
                 .left_behind
                 .push("an earlier restore left it paused; overwrite it to resume it".to_owned());
         }
@@ -344,14 +345,14 @@ pub(crate) fn finish(objects: &mut [PlannedObject], options: &KubeOptions) {
             adapted.warnings.clear();
         } else if adapted.status_generation.is_some() {
             adapted.warnings.append(&mut adapted.creation_warnings);
-            if object.status.is_some() && adapted.untransformed.is_none() {
+            if object.backup.status.is_some() && adapted.untransformed.is_none() {
                 let text = "its operator will treat it as already processed, so also restore the objects that it generates";
                 adapted.warnings.push(text.to_owned());
             }
         } else if adapted.pause.as_ref().is_some_and(|pause| pause.is_rollout) {
             adapted.warnings.push(rollouts::EXISTING_PODS_WARNING.to_owned());
         }
-        object.left_behind.extend_from_slice(&adapted.warnings);
+        object.backup.left_behind.extend_from_slice(&adapted.warnings);
     }
 }
 
@@ -376,7 +377,7 @@ pub(crate) fn warnings(objects: &[PlannedObject], options: &KubeOptions) -> Vec<
             .iter()
             .for_each(|text| by_text.entry(text).or_default().push(&object.path));
         if object.action == RestoreAction::Create
-            && object.status.is_none()
+            && object.backup.status.is_none()
             && object.adapted.rules.is_empty()
             && object.name.kind.is_extension()
             && object.kind.as_ref().is_none_or(|kind| kind.has_status)

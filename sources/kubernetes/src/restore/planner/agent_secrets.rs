@@ -61,7 +61,7 @@ pub(crate) async fn add_key_secret(
     for (source, metadata) in manifest.metadata.iter().filter(|_| !backup.is_safety_file()) {
         let Some(name) = KindCatalog::decode(metadata).cluster_key_secret() else { continue };
         let is_sibling = |object: &&PlannedObject| {
-            object.name.namespace == name.namespace && !object.is_copy() && !object.for_others
+            object.name.namespace == name.namespace && !object.is_copy() && !object.is_dependency
         };
         let mut items = manifest.items.iter();
         let item =
@@ -83,7 +83,8 @@ pub(crate) async fn add_key_secret(
             continue;
         }
         let remark = "rebuilt from the backup's keys";
-        let secret = PlannedObject { key: true, ..sibling.dependency(name.clone(), bytes, remark) };
+        let mut secret = sibling.dependency(name.clone(), bytes, remark);
+        secret.backup.is_key = true;
         objects.insert(index, secret);
         return Ok(Some(name));
     }
@@ -94,9 +95,9 @@ pub(crate) async fn add_key_secret(
 /// includes such Secrets in its backups.
 pub(crate) fn skip_agent_secrets(objects: &mut [PlannedObject]) {
     let is_secret = |object: &&mut PlannedObject| object.name.kind.is("", "Secret");
-    for object in objects.iter_mut().filter(is_secret).filter(|object| !object.for_others) {
+    for object in objects.iter_mut().filter(is_secret).filter(|object| !object.is_dependency) {
         let backed_up: Value = serde_json::from_slice(&object.bytes).unwrap_or_default();
-        let live = object.live.as_ref().map(|live| live.value()).unwrap_or_default();
+        let live = object.target.live.as_ref().map(|live| live.value()).unwrap_or_default();
         if [backed_up, live].iter().any(|value| is_agent_secret(&object.name.kind, value)) {
             object.exclude(Some("it holds the identity or key of a strongroom agent"));
         }
@@ -107,8 +108,8 @@ pub(crate) fn skip_agent_secrets(objects: &mut [PlannedObject]) {
 /// with its terminating namespace. As a dependency, it would be dropped without a report.
 pub(crate) fn report_missing_key_secret(objects: &mut [PlannedObject], name: Option<&ObjectName>) {
     for object in objects.iter_mut().filter(|object| Some(&object.name) == name) {
-        if object.left_out == Some(OmissionReason::Ending) && object.uid.is_none() {
-            object.for_others = false;
+        if object.left_out == Some(OmissionReason::Ending) && object.target.uid.is_none() {
+            object.is_dependency = false;
         }
     }
 }

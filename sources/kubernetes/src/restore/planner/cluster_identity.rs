@@ -43,7 +43,7 @@ pub(crate) async fn check(
     // Check only the selected sources, because a directory source may have a file with the same
     // name.
     let sources: HashSet<&str> =
-        chosen.iter().map(|chosen| items[chosen.place].key.source.as_str()).collect();
+        chosen.iter().map(|chosen| items[chosen.index].key.source.as_str()).collect();
     let places: Vec<usize> = (0..items.len())
         .filter(|place| {
             let item = &items[*place];

@@ -71,7 +71,7 @@ pub(super) async fn compare(
 fn refuse_reassigned_namespaces(objects: &mut [PlannedObject]) {
     let is_namespace = |it: &PlannedObject| it.name.kind.is("", "Namespace");
     let reassigned = objects.iter().filter(|it| is_namespace(it)).filter_map(|it| {
-        let (now, then) = (it.live.as_ref()?.value(), it.value());
+        let (now, then) = (it.target.live.as_ref()?.value(), it.value());
         (owner_of(&now)? != owner_of(&then)?).then(|| it.name.name.clone())
     });
     let reassigned: HashSet<String> = reassigned.collect();
@@ -98,10 +98,10 @@ impl PlannedObject {
         let Some(kind) = &self.kind else { return };
         let is_view = kind.is_view();
         let is_writable = kind.supports("create") && kind.supports("patch");
-        (self.uid, self.owner_uids) = (seen.uid, seen.owner_uids);
-        self.is_released = seen.is_released;
-        self.lacks_status = seen.lacks_status;
-        self.is_owned_by_restore = seen.is_owned_by_restore;
+        (self.target.uid, self.target.owner_uids) = (seen.uid, seen.owner_uids);
+        self.target.is_released = seen.is_released;
+        self.target.lacks_status = seen.lacks_status;
+        self.target.is_owned_by_restore = seen.is_owned_by_restore;
         let detail = match &seen.live {
             Some(live) => format!(": {}", live.differing_fields(self).join(", ")),
             None if seen.waits_for.is_empty() => String::new(),
@@ -120,15 +120,18 @@ impl PlannedObject {
         let (now, wanted) = (live.value(), self.value());
         if seen.is_unfinished && admission::is_partial_form_of(&self.name.kind, &now, &wanted) {
             let reason = format!("an interrupted restore created it{detail}");
-            self.is_unfinished =
+            self.target.is_unfinished =
                 self.propose(ActionGround::Completion, RestoreAction::Create, reason);
         }
         match assigned_fields::displaced_claim(&self.name.kind, &now, &wanted) {
-            Some(claim) if self.action == RestoreAction::Overwrite && !self.is_released => self
-                .refuse(format!("it is now bound to the PVC {claim}, which would lose its volume")),
+            Some(claim) if self.action == RestoreAction::Overwrite && !self.target.is_released => {
+                self.refuse(format!(
+                    "it is now bound to the PVC {claim}, which would lose its volume"
+                ))
+            }
             // The volume is only a dependency, so keep its live content and only free it for its
             // PVC.
-            None if self.for_others && self.is_released => {
+            None if self.is_dependency && self.target.is_released => {
                 self.bytes = Arc::new(live.bytes.clone());
                 self.propose(
                     ActionGround::Completion,
@@ -138,7 +141,7 @@ impl PlannedObject {
             }
             _ => {}
         }
-        self.live = Some(live);
+        self.target.live = Some(live);
     }
 
     /// Sets the kind to restore as. If its version differs from the backup's, `apiVersion` is
@@ -159,7 +162,7 @@ impl PlannedObject {
     /// starting again.
     fn drop_status_of_copy(&mut self, is_content: bool) {
         if self.is_copy() && !is_content && !self.is_finished_run() {
-            self.status = None;
+            self.backup.status = None;
         }
     }
 }

@@ -102,7 +102,7 @@ impl<'a> NamespaceMapper<'a> {
             true => {
                 items().any(|i| ObjectName::parse(&i.key.path).is_some_and(|n| is_in(&n, from)))
             }
-            false => objects.iter().any(|object| object.copied_from.as_ref() == Some(*from)),
+            false => objects.iter().any(|object| object.backup.copied_from.as_ref() == Some(*from)),
         };
         match self.names.keys().find(|from| !is_moved(from)) {
             Some(from) => Err(KubeRestoreError::NothingMoved { namespace: from.clone() }),
@@ -169,17 +169,17 @@ pub(crate) async fn note_missing_permissions(
         return Ok(());
     }
     let items = backup.manifest().items.iter().enumerate();
-    let bindings = items.filter_map(|(place, item)| {
+    let bindings = items.filter_map(|(index, item)| {
         let name = ObjectName::parse(&item.key.path)?;
         let is_binding = name.kind.is("rbac.authorization.k8s.io", "ClusterRoleBinding");
         let is_restored = objects.binary_search_by(|object| object.name.cmp(&name)).is_ok();
-        (is_binding && !is_restored).then_some((place, name))
+        (is_binding && !is_restored).then_some((index, name))
     });
     let bindings: Vec<(usize, ObjectName)> = bindings.collect();
-    let places: Vec<usize> = bindings.iter().map(|(place, _)| *place).collect();
-    let contents = contents(backup, &places).await?;
-    for (place, binding) in bindings {
-        let bytes = contents.get(&place).map(|bytes| bytes.as_slice()).unwrap_or_default();
+    let indexes: Vec<usize> = bindings.iter().map(|(index, _)| *index).collect();
+    let contents = contents(backup, &indexes).await?;
+    for (index, binding) in bindings {
+        let bytes = contents.get(&index).map(|bytes| bytes.as_slice()).unwrap_or_default();
         let value: Value = serde_json::from_slice(bytes).unwrap_or_default();
         for subject in value["subjects"].as_array().into_iter().flatten() {
             let text = |field: &str| subject[field].as_str().unwrap_or_default();
@@ -188,7 +188,7 @@ pub(crate) async fn note_missing_permissions(
             let namespace = Some(namespace).filter(|_| text("kind") == "ServiceAccount");
             let name =
                 ObjectName { kind: account.clone(), namespace, name: text("name").to_owned() };
-            let Ok(place) = objects.binary_search_by(|object| object.name.cmp(&name)) else {
+            let Ok(index) = objects.binary_search_by(|object| object.name.cmp(&name)) else {
                 continue;
             };
             let reason = match to {
@@ -196,7 +196,8 @@ pub(crate) async fn note_missing_permissions(
                 None if binding_exists(api, &binding.name).await => continue,
                 None => "which does not exist; restore it with --include",
             };
-            objects[place]
+            objects[index]
+                .backup
                 .left_behind
                 .push(format!("it lacks the permissions from {binding}, {reason}"));
         }

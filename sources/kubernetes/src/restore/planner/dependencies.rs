@@ -44,13 +44,13 @@ pub(crate) fn cluster_dependencies(
     let known: HashSet<&ObjectName> = objects.iter().map(|object| &object.name).collect();
     let items = backup.manifest().items.iter().enumerate();
     let needed =
-        |(place, item): (usize, &Item)| {
+        |(index, item): (usize, &Item)| {
             let of_source = options.choice.matches_source(item);
             let name =
                 ObjectName::parse(&item.key.path).filter(|_| item.kind == ItemKind::Object)?;
             let is_needed = of_source && named.contains(&name) && !known.contains(&name);
             (is_needed && !options.choice.exclude.matches(&item.key.path))
-                .then_some(SelectedObject { place, name, for_others: true })
+                .then_some(SelectedObject { index, name, is_dependency: true })
         };
     if named.is_empty() { Vec::new() } else { items.filter_map(needed).collect() }
 }

@@ -24,7 +24,7 @@ const RERUN_WARNING: &str = "it had already finished, but its status was set onl
 impl PlannedObject {
     /// Returns whether the backup shows that this is a finished run.
     pub(crate) fn is_finished_run(&self) -> bool {
-        let Some(status) = &self.status else { return false };
+        let Some(status) = &self.backup.status else { return false };
         let read = |bytes: &[u8]| serde_json::from_slice::<Value>(bytes).unwrap_or_default();
         let mut whole = read(&self.bytes);
         whole["status"] = read(status);
@@ -64,7 +64,7 @@ pub(crate) fn skip_finished(
         }
         match (object.action, object.is_explicitly_selected(include)) {
             // A live object without a status may be a new run, so do not write the old status.
-            (RestoreAction::Unchanged, false) => object.status = None,
+            (RestoreAction::Unchanged, false) => object.backup.status = None,
             (_, false) => object.skip(ActionGround::Omission, SKIPPED_REASON),
             (RestoreAction::Create, true) if object.remark.is_empty() => {
                 object.remark = RERUN_WARNING

@@ -76,7 +76,7 @@ fn missing_records(objects: &[PlannedObject]) -> Vec<String> {
     let releases = |is_record: bool| -> BTreeSet<_> {
         let selected = objects
             .iter()
-            .filter(|it| !it.for_others && revision_of(&it.name).is_some() == is_record);
+            .filter(|it| !it.is_dependency && revision_of(&it.name).is_some() == is_record);
         selected.filter_map(|it| it.adapted.helm_release.as_ref()).collect()
     };
     let warning = |(namespace, name): &&(String, String)| {

@@ -109,7 +109,7 @@ impl ReleaseCompanions {
         }
         let selected: BTreeSet<&ObjectName> = objects.iter().map(|object| &object.name).collect();
         let choice = &options.choice;
-        for (place, item) in backup.manifest().items.iter().enumerate() {
+        for (index, item) in backup.manifest().items.iter().enumerate() {
             let is_candidate = item.kind == ItemKind::Object && choice.matches_source(item);
             let Some(name) = ObjectName::parse(&item.key.path).filter(|_| is_candidate) else {
                 continue;
@@ -119,7 +119,7 @@ impl ReleaseCompanions {
                 continue;
             }
             match name.kind.is("", CLAIM) && !choice.exclude.matches(&item.key.path) {
-                true => claims.push(SelectedObject { place, name, for_others: true }),
+                true => claims.push(SelectedObject { index, name, is_dependency: true }),
                 false => omitted.push(name.to_string()),
             }
         }
@@ -134,17 +134,21 @@ impl ReleaseCompanions {
     }
 }
 
-fn sibling(of: &ObjectName, kind: &str, name: &str) -> ObjectName {
-    let (kind, namespace) = (KindName::new("", kind), of.namespace.clone());
+fn sibling(object: &ObjectName, kind: &str, name: &str) -> ObjectName {
+    let (kind, namespace) = (KindName::new("", kind), object.namespace.clone());
     ObjectName { kind, namespace, name: name.to_owned() }
 }
 
 /// Warns about PVCs that are included only as dependencies, and now use another volume.
 pub(crate) fn rebound_claims(objects: &[PlannedObject]) -> impl Iterator<Item = String> {
     objects.iter().filter_map(|claim| {
-        let is_kept = claim.for_others && claim.action != RestoreAction::Create;
-        let live =
-            claim.live.as_ref().filter(|_| is_kept && claim.name.kind.is("", CLAIM))?.value();
+        let is_kept = claim.is_dependency && claim.action != RestoreAction::Create;
+        let live = claim
+            .target
+            .live
+            .as_ref()
+            .filter(|_| is_kept && claim.name.kind.is("", CLAIM))?
+            .value();
         let wanted: Value = serde_json::from_slice(&claim.bytes).ok()?;
         let volume = wanted["spec"]["volumeName"].as_str()?;
         (live["spec"]["volumeName"] != volume).then(|| {

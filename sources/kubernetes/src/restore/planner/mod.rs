@@ -34,7 +34,7 @@ use self::volumes::{bound_volumes, storage_classes};
 use super::apply::status;
 use super::apply::validation::grouped_warnings;
 use super::plan::{ActionGround, KubePlan, PlannedObject, SkippedReleases, definition};
-use super::{KubeOptions, KubeRestoreError, tokens};
+use super::{KubeOptions, KubeRestoreError, RestoreCaller, tokens};
 use crate::api::KubeApi;
 use crate::api::kinds::ServedKinds;
 use crate::objects::generated;
@@ -48,11 +48,13 @@ pub(super) async fn plan(
     backup: &OpenedBackup,
     options: &KubeOptions,
 ) -> Result<KubePlan, KubeRestoreError> {
-    let by_hand = !options.is_automatic && options.user.is_none();
-    let own = KubeApi::connect_as(&options.connection, by_hand).await?.adaptive();
-    let api = match &options.user {
-        Some(user) => KubeApi::impersonate(&options.connection, user).await?.adaptive(),
-        None => own.clone(),
+    let is_user = options.caller == RestoreCaller::User;
+    let own = KubeApi::connect_as(&options.connection, is_user).await?.adaptive();
+    let api = match &options.caller {
+        RestoreCaller::Team { account } => {
+            KubeApi::impersonate(&options.connection, account).await?.adaptive()
+        }
+        RestoreCaller::User | RestoreCaller::Agent => own.clone(),
     };
     let verified = VerifiedStoreSecret::selected(backup, options).await?;
     let chosen = selection::select_objects(backup, options, &verified)?;
@@ -105,7 +107,7 @@ async fn add_implied_objects(
     plan.warnings.extend(helm_history::reconcile(api, kinds, backup, options, objects).await);
     let chosen: HashSet<KindName> = objects.iter().map(|object| object.name.kind.clone()).collect();
     objects.retain(|object| {
-        let defined = definition(object).filter(|_| object.for_others);
+        let defined = definition(object).filter(|_| object.is_dependency);
         defined.is_none_or(|kind| chosen.contains(&kind))
     });
     Ok(())
@@ -159,7 +161,7 @@ fn skip_cluster_managed(
     for object in objects.iter_mut().filter(is_wanted) {
         let reason = if !identity.is_same && decide::is_cluster_specific(&object.name) {
             "it configures the original cluster"
-        } else if object.owners.iter().any(|it| decide::is_pod(it) && !pods.contains(it)) {
+        } else if object.backup.owners.iter().any(|it| decide::is_pod(it) && !pods.contains(it)) {
             "it is owned by a pod, and a replacement pod recreates it"
         } else if generated::is_recycler_pod(&object.name) {
             "it is a volume recycler pod, which Kubernetes creates"
@@ -175,7 +177,7 @@ fn skip_cluster_managed(
 fn drop_unneeded_dependencies(plan: &mut KubePlan) {
     let KubePlan { objects, warnings, .. } = plan;
     let dependencies =
-        |action| objects.iter().filter(move |it| it.for_others && it.action == action);
+        |action| objects.iter().filter(move |it| it.is_dependency && it.action == action);
     let definitions = dependencies(RestoreAction::Unchanged).filter(|it| it.name.kind.is_crd());
     plan.definitions = definitions.map(|object| object.name.clone()).collect();
     warnings.extend(helm_release::rebound_claims(objects));
@@ -184,10 +186,10 @@ fn drop_unneeded_dependencies(plan: &mut KubePlan) {
     warnings.extend(refused.iter().map(|text| format!("dependencies not restored: {text}")));
     let claimed = volumes::claimed(objects);
     objects.retain(|object| {
-        let is_waiting = object.is_released && object.action == RestoreAction::Unchanged;
+        let is_waiting = object.target.is_released && object.action == RestoreAction::Unchanged;
         let is_needed =
             !object.name.kind.is("", "PersistentVolume") || claimed.contains(&object.name.name);
-        !object.for_others || is_needed && (object.action == RestoreAction::Create || is_waiting)
+        !object.is_dependency || is_needed && (object.action == RestoreAction::Create || is_waiting)
     });
 }
 
@@ -203,7 +205,11 @@ fn ordered(
             name: object.name.clone(),
             phase: order::phase(kind, custom),
             order: object.adapted.order,
-            owners: if object.adapted.before_owners { Vec::new() } else { object.owners.clone() },
+            owners: if object.adapted.before_owners {
+                Vec::new()
+            } else {
+                object.backup.owners.clone()
+            },
         }
     };
     objects.iter().map(ordered).collect()

@@ -42,13 +42,13 @@ impl VerifiedStoreSecret {
         options: &KubeOptions,
     ) -> Result<Vec<Self>, BackupReadError> {
         let (items, mut all) = (&backup.manifest().items, Vec::new());
-        for (index, item) in items.iter().enumerate().filter(|(_, of)| of.key.path == VERIFIED_ITEM)
+        for (index, item) in items.iter().enumerate().filter(|(_, it)| it.key.path == VERIFIED_ITEM)
         {
             let root = items.iter().find(|root| root.key.source == item.key.source);
             let about = root.and_then(|root| attribute(root, "installation")).unwrap_or_default();
             let about: Value = serde_json::from_slice(about).unwrap_or_default();
             let [Some(uid), Some(namespace)] =
-                ["cluster", "namespace"].map(|of| about[of].as_str())
+                ["cluster", "namespace"].map(|field| about[field].as_str())
             else {
                 continue;
             };
@@ -58,11 +58,11 @@ impl VerifiedStoreSecret {
                 name: NEUVECTOR_STORE_SECRET.to_owned(),
             };
             let sources = KubernetesTarget::sources_in(backup, uid).await?;
-            for (cluster_item, of) in items.iter().enumerate() {
-                if of.key.path != CLUSTER_ITEM || !sources.contains(&of.key.source) {
+            for (cluster_item, item) in items.iter().enumerate() {
+                if item.key.path != CLUSTER_ITEM || !sources.contains(&item.key.source) {
                     continue;
                 }
-                let mut object = of.clone();
+                let mut object = item.clone();
                 (object.kind, object.key.path) = (bundle::ItemKind::Object, name.path());
                 if options.choice.matches_source(&object)
                     && options.choice.selection().chooses(&object.key.path)
@@ -80,8 +80,8 @@ impl VerifiedStoreSecret {
     /// Selects the Secret if `include` names it, but the Kubernetes source does not have it.
     pub(crate) fn add_if_missing(&self, chosen: &mut Vec<SelectedObject>, include: &Patterns) {
         if is_named(include) && chosen.iter().all(|object| object.name != self.name) {
-            let (place, name) = (self.cluster_item, self.name.clone());
-            chosen.push(SelectedObject { place, name, for_others: false });
+            let (index, name) = (self.cluster_item, self.name.clone());
+            chosen.push(SelectedObject { index, name, is_dependency: false });
         }
     }
 
@@ -98,12 +98,12 @@ impl VerifiedStoreSecret {
             return false;
         }
         let [own, verified] =
-            [&*bytes, &self.bytes].map(|of| StoreSecret::read(of).unwrap_or_default());
+            [&*bytes, &self.bytes].map(|bytes| StoreSecret::read(bytes).unwrap_or_default());
         if own.union(&verified).is_ok_and(|both| both == own) {
             return false;
         }
         let [mut object, mut verified] = [&*bytes, &self.bytes]
-            .map(|of| serde_json::from_slice::<Value>(of).unwrap_or_default());
+            .map(|bytes| serde_json::from_slice::<Value>(bytes).unwrap_or_default());
         match index == self.cluster_item || !object.is_object() {
             true => object = verified,
             false => object["data"] = verified["data"].take(),

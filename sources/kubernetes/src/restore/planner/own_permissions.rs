@@ -39,7 +39,7 @@ pub(crate) async fn skip_self_revoking(
     let scopes = changed.map(|object| object.name.namespace.clone()).chain([None]).collect();
     let own = account.rbac_objects(api, kinds, &scopes).await;
     for object in objects.iter_mut().filter(|object| may_take(object)) {
-        let Some(live) = object.live.as_ref().filter(|_| own.contains(&object.name)) else {
+        let Some(live) = object.target.live.as_ref().filter(|_| own.contains(&object.name)) else {
             continue;
         };
         let wanted = serde_json::from_slice(&object.bytes).unwrap_or_default();

@@ -142,11 +142,11 @@ impl OwnRelease {
         let records = objects_of(backup).filter_map(|(at, name)| Some((self.revision(&name)?, at)));
         let mut records: Vec<(u64, usize)> = records.collect();
         records.sort_unstable();
-        let places: Vec<usize> = records.into_iter().map(|(_, place)| place).collect();
-        let contents = contents(backup, &places).await?;
+        let indexes: Vec<usize> = records.into_iter().map(|(_, index)| index).collect();
+        let contents = contents(backup, &indexes).await?;
         let decode =
-            |place: &usize| HelmRecord::decode(&serde_json::from_slice(contents.get(place)?).ok()?);
-        let records = places.iter().filter_map(decode).filter(|it| it.chart_name() == self.chart);
+            |index: &usize| HelmRecord::decode(&serde_json::from_slice(contents.get(index)?).ok()?);
+        let records = indexes.iter().filter_map(decode).filter(|it| it.chart_name() == self.chart);
         // Of equal elements, this returns the last, which is the newest.
         let installer = match records.max_by_key(|record| record.status() == "deployed") {
             Some(record) => {
@@ -204,7 +204,7 @@ impl OwnRelease {
 fn objects_of(backup: &OpenedBackup) -> impl Iterator<Item = (usize, ObjectName)> {
     let items = backup.manifest().items.iter().enumerate();
     let objects = items.filter(|(_, item)| item.kind == ItemKind::Object);
-    objects.filter_map(|(place, item)| Some((place, ObjectName::parse(&item.key.path)?)))
+    objects.filter_map(|(index, item)| Some((index, ObjectName::parse(&item.key.path)?)))
 }
 
 /// Returns the releases in a backup. Each chart has a ConfigMap with the name of its workload, so
@@ -217,10 +217,10 @@ async fn find(backup: &OpenedBackup) -> Result<Vec<OwnRelease>, BackupReadError>
             && config_maps.contains(&(name.namespace.clone(), name.name.clone()))
     };
     let candidates: Vec<(usize, ObjectName)> = objects_of(backup).filter(is_candidate).collect();
-    let places: Vec<usize> = candidates.iter().map(|(place, _)| *place).collect();
-    let contents = contents(backup, &places).await?;
-    let release = |(place, name): (usize, ObjectName)| {
-        OwnRelease::of(name, serde_json::from_slice(contents.get(&place)?).ok()?)
+    let indexes: Vec<usize> = candidates.iter().map(|(index, _)| *index).collect();
+    let contents = contents(backup, &indexes).await?;
+    let release = |(index, name): (usize, ObjectName)| {
+        OwnRelease::of(name, serde_json::from_slice(contents.get(&index)?).ok()?)
     };
     Ok(candidates.into_iter().filter_map(release).collect())
 }
@@ -278,7 +278,7 @@ impl SkippedReleases {
         for release in &mut releases {
             release.workload = decide::mapped(&release.workload, &options.namespaces);
         }
-        for object in objects.iter_mut().filter(|it| !releases.is_empty() && !it.for_others) {
+        for object in objects.iter_mut().filter(|it| !releases.is_empty() && !it.is_dependency) {
             let value: Value = serde_json::from_slice(&object.bytes).unwrap_or_default();
             if let Some(index) = releases.iter().position(|it| it.contains(&object.name, &value)) {
                 counts[index] += 1;

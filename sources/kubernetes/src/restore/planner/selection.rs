@@ -19,7 +19,9 @@ use crate::objects::name::ObjectName;
 use crate::objects::{
     managed_fields, normalize, operator_rules, rollout, terminating, volume_snapshot,
 };
-use crate::restore::plan::{ActionGround, KubePlan, PlannedObject, SelectedObject};
+use crate::restore::plan::{
+    ActionGround, BackupDetails, KubePlan, PlannedObject, SelectedObject, TargetDetails,
+};
 use crate::restore::rules::{assigned_fields, decide, order};
 use crate::restore::{KubeOptions, KubeRestoreError};
 
@@ -36,7 +38,7 @@ pub(super) async fn load(
     let moves = NamespaceMapper::find(&plan.api, &options.namespaces, identity.is_other).await?;
     let mut adapter = ObjectAdapter::new(backup, options, &plan.api, &plan.kinds, &moves).await?;
     let mut objects = read(backup, options, chosen, verified, &mut adapter, is_other).await?;
-    if objects.iter().all(|object| object.for_others) {
+    if objects.iter().all(|object| object.is_dependency) {
         return Err(KubeRestoreError::NothingMatches);
     }
     moves.check(backup, &objects)?;
@@ -49,8 +51,8 @@ pub(super) async fn load(
     objects.extend(read(backup, options, of_snapshots, &[], &mut adapter, is_other).await?);
     let needed = dependencies::cluster_dependencies(backup, options, &objects);
     objects.extend(read(backup, options, needed, &[], &mut adapter, is_other).await?);
-    objects.sort_by(|a, b| (&a.name, a.for_others).cmp(&(&b.name, b.for_others)));
-    objects.dedup_by(|later, first| later.for_others && later.name == first.name);
+    objects.sort_by(|a, b| (&a.name, a.is_dependency).cmp(&(&b.name, b.is_dependency)));
+    objects.dedup_by(|later, first| later.is_dependency && later.name == first.name);
     if let Some(pair) = objects.windows(2).find(|pair| pair[0].name == pair[1].name) {
         return Err(KubeRestoreError::Collision { path: pair[0].path.clone() });
     }
@@ -96,11 +98,11 @@ pub(super) fn select_objects(
         let is_omitted = is_mirror_kind(&name.kind)
             || is_harmful_kind(&name.kind) && options.choice.include.is_empty();
         if !is_omitted && selection.chooses(&item.key.path) && options.choice.matches_name(item) {
-            chosen.push(SelectedObject { place: index, name, for_others: false });
+            chosen.push(SelectedObject { index, name, is_dependency: false });
         } else if name.kind.is("", "Namespace") && !options.choice.exclude.matches(&item.key.path) {
-            namespaces.push(SelectedObject { place: index, name, for_others: true });
+            namespaces.push(SelectedObject { index, name, is_dependency: true });
         } else if name.kind.is_crd() && !options.choice.exclude.matches(&item.key.path) {
-            definitions.push(SelectedObject { place: index, name, for_others: true });
+            definitions.push(SelectedObject { index, name, is_dependency: true });
         }
     }
     for secret in verified {
@@ -127,19 +129,19 @@ async fn read(
     adapter: &mut ObjectAdapter<'_>,
     is_other: bool,
 ) -> Result<Vec<PlannedObject>, KubeRestoreError> {
-    let places: Vec<usize> = chosen.iter().map(|chosen| chosen.place).collect();
-    let mut contents = contents(backup, &places).await?;
+    let indexes: Vec<usize> = chosen.iter().map(|chosen| chosen.index).collect();
+    let mut contents = contents(backup, &indexes).await?;
     let mut objects = Vec::with_capacity(chosen.len());
-    for SelectedObject { place: index, name, mut for_others } in chosen {
+    for SelectedObject { index, name, mut is_dependency } in chosen {
         let mut bytes = contents.remove(&index).unwrap_or_default();
         let is_corrected =
             verified.iter().any(|secret| secret.correct(backup, (index, &name), &mut bytes));
         let mut value: Value =
             serde_json::from_slice(&bytes).map_err(|_| KubeRestoreError::NotAnObject { index })?;
-        if !for_others && !options.choice.matches_content(&bytes) {
+        if !is_dependency && !options.choice.matches_content(&bytes) {
             // The objects that do match may still need it.
-            for_others = name.kind.is("", "Namespace") || name.kind.is_crd();
-            if !for_others {
+            is_dependency = name.kind.is("", "Namespace") || name.kind.is_crd();
+            if !is_dependency {
                 continue;
             }
         }
@@ -154,12 +156,12 @@ async fn read(
         // overdue and an address would appear taken.
         let snapshot_handle = volume_snapshot::take_snapshot_handle(&name.kind, &mut value);
         let mut status = value.get("status").cloned();
-        let is_with_status = status != operator_rules::essential_status(&name.kind, &value)
+        let has_whole_status = status != operator_rules::essential_status(&name.kind, &value)
             && !rollout::is_recorded(&value);
         let needs_status =
             name.kind.is_extension() || finished_runs::is_finished(&name.kind, &value);
         let managers = managed_fields::take(&mut value).map(Arc::new);
-        let was_ending = terminating::deletion_timestamp(&value).is_some();
+        let was_terminating = terminating::deletion_timestamp(&value).is_some();
         normalize::normalize(&name.kind, &mut value, false);
         let original = name;
         let source = &backup.manifest().items[index].key.source;
@@ -172,7 +174,7 @@ async fn read(
             remark = "restored with the keys that decrypt the backup's NeuVector configuration, \
                       because the live Secret had been replaced or deleted";
         }
-        if for_others && original.kind.is("", "PersistentVolume") {
+        if is_dependency && original.kind.is("", "PersistentVolume") {
             remark = "recreated for its PVC; its data is available only if the disk still exists";
         }
         if is_other && assigned_fields::retain_data(&original.kind, &mut value) {
@@ -183,47 +185,40 @@ async fn read(
             assigned_fields::clear_assigned(&name.kind, &mut value);
         }
         let content = &backup.manifest().items[index].content;
+        let is_key =
+            |piece: &Piece| matches!(piece, Piece::Blob { location: BlobLocation::Key, .. });
         objects.push(PlannedObject {
             path: name.to_string(),
             action: RestoreAction::Create,
             ground: ActionGround::Comparison,
             reason: String::new(),
             version: value["apiVersion"].as_str().unwrap_or_default().to_owned(),
-            owners: order::owners(&name, &value),
-            status,
-            copied_from,
-            lacks_status: false,
-            is_with_status,
-            managers,
-            is_owned_by_restore: false,
-            is_unfinished: false,
+            backup: BackupDetails {
+                owners: order::owners(&name, &value),
+                status,
+                has_whole_status,
+                copied_from,
+                managers,
+                left_behind,
+                is_key: is_corrected || content.iter().any(is_key),
+                was_terminating,
+                snapshot_handle,
+            },
+            target: TargetDetails::default(),
             name,
             bytes: Arc::new(normalize::encode(&value)),
             kind: None,
-            with_defaults: None,
-            live: None,
-            uid: None,
-            owner_uids: Vec::new(),
-            is_released: false,
             remark,
-            left_behind,
-            for_others,
-            key: is_corrected
-                || content
-                    .iter()
-                    .any(|piece| matches!(piece, Piece::Blob { location: BlobLocation::Key, .. })),
-            was_ending,
+            is_dependency,
             left_out: None,
-            needs_new_token: false,
-            snapshot_handle,
             adapted,
         });
     }
     // Drop namespaces whose objects were all excluded by the label selector.
-    let chosen = objects.iter().filter(|object| !object.for_others);
+    let chosen = objects.iter().filter(|object| !object.is_dependency);
     let needed: HashSet<String> = chosen.filter_map(|o| o.name.namespace.clone()).collect();
     let is_needed =
         |name: &ObjectName| !name.kind.is("", "Namespace") || needed.contains(&name.name);
-    objects.retain(|object| !object.for_others || is_needed(&object.name));
+    objects.retain(|object| !object.is_dependency || is_needed(&object.name));
     Ok(objects)
 }

@@ -18,16 +18,19 @@ use crate::restore::rules::order;
 /// restored with a note instead.
 pub(crate) fn skip_terminating(objects: &mut [PlannedObject], are_named: bool) {
     let kept = |object: &PlannedObject| -> Option<Value> {
-        object.was_ending.then(|| serde_json::from_slice(&object.bytes).unwrap_or_default())
+        object
+            .backup
+            .was_terminating
+            .then(|| serde_json::from_slice(&object.bytes).unwrap_or_default())
     };
     let kept = objects.iter().map(|object| DeletionCandidate {
         name: &object.name,
-        owners: &object.owners,
+        owners: &object.backup.owners,
         ending: kept(object),
     });
     let reasons = terminating::reasons(&kept.collect::<Vec<_>>());
     for (object, reason) in objects.iter_mut().zip(reasons) {
-        object.was_ending = reason.is_some();
+        object.backup.was_terminating = reason.is_some();
         let Some(reason) = reason.filter(|_| object.action != RestoreAction::Unchanged) else {
             continue;
         };
@@ -43,7 +46,8 @@ impl KubePlan {
     /// Skips the terminating objects although patterns name them, and returns their number.
     pub(crate) fn skip_named_terminating(&mut self) -> usize {
         let objects = self.objects.iter_mut();
-        let skipped = objects.filter(|it| it.was_ending && it.action != RestoreAction::Unchanged);
+        let skipped =
+            objects.filter(|it| it.backup.was_terminating && it.action != RestoreAction::Unchanged);
         let mut number = 0;
         for object in skipped {
             object.skip(
@@ -129,6 +133,6 @@ fn start_of(object: &Value) -> Option<LogTime> {
 impl PlannedObject {
     /// Returns whether the object was about to be deleted at the time of the backup.
     pub const fn was_terminating(&self) -> bool {
-        self.was_ending
+        self.backup.was_terminating
     }
 }

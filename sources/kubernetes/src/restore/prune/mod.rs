@@ -163,9 +163,10 @@ fn extra_scope<'a>(
     let objects: Vec<(&str, ObjectName)> = objects
         .filter_map(|item| Some((item.key.source.as_str(), ObjectName::parse(&item.key.path)?)))
         .collect();
-    let selected = plan.objects.iter().filter(|object| !object.for_others);
-    let selected: HashSet<&String> =
-        selected.filter_map(|it| it.copied_from.as_ref().or(namespace_of(&it.name))).collect();
+    let selected = plan.objects.iter().filter(|object| !object.is_dependency);
+    let selected: HashSet<&String> = selected
+        .filter_map(|it| it.backup.copied_from.as_ref().or(namespace_of(&it.name)))
+        .collect();
     let is_created = |it: &&PlannedObject| {
         it.name.kind.is("", "Namespace") && it.action == RestoreAction::Create
     };
@@ -332,7 +333,7 @@ impl ExtraSearch<'_> {
         let plan = self.plan;
         let is_ending = |object: &&PlannedObject| {
             object.left_out == Some(OmissionReason::Ending)
-                || object.was_ending && object.name.namespace.is_none()
+                || object.backup.was_terminating && object.name.namespace.is_none()
         };
         let ending: HashSet<&String> =
             plan.objects.iter().filter(is_ending).filter_map(|it| namespace_of(&it.name)).collect();

@@ -185,16 +185,16 @@ impl KubernetesRestore<'_> {
         for object in plan.objects.iter().filter(|it| plan.key_secret.as_ref() != Some(&it.name)) {
             let existed = changes.objects.contains_key(&object.path);
             if !object.action.writes() || !existed && object.action != RestoreAction::Create {
-                if object.uid.is_some() && !object.owners.is_empty() {
+                if object.target.uid.is_some() && !object.backup.owners.is_empty() {
                     changes.dependents.insert(object.path.clone());
                 }
                 continue;
             }
             let mut add = |label, bytes: &[u8]| {
-                add_written(&mut record, &object.name, object.key, label, bytes)
+                add_written(&mut record, &object.name, object.backup.is_key, label, bytes)
             };
             add("planned", &object.bytes);
-            if let Some(bytes) = &object.with_defaults {
+            if let Some(bytes) = &object.target.with_defaults {
                 add("defaulted", bytes);
             }
             if let Some(pause) = &object.adapted.pause {
@@ -227,7 +227,7 @@ impl KubernetesRestore<'_> {
                 && object.action.writes()
                 && self.plan.key_secret.as_ref() != Some(&object.name)
             {
-                add_written(&mut record, &object.name, object.key, "observed", bytes);
+                add_written(&mut record, &object.name, object.backup.is_key, "observed", bytes);
             }
         }
         (!record.items.is_empty()).then_some(record)

@@ -23,8 +23,9 @@ pub(crate) fn objects_to_save(
     plan: &KubePlan,
 ) -> impl Iterator<Item = (&ObjectName, &LiveObject, bool)> {
     let overwritten = plan.overwritten();
-    let overwritten =
-        overwritten.filter_map(|object| Some((&object.name, object.live.as_ref()?, object.key)));
+    let overwritten = overwritten.filter_map(|object| {
+        Some((&object.name, object.target.live.as_ref()?, object.backup.is_key))
+    });
     let deleted = plan.deletions.iter().map(|deletion| (&deletion.name, &deletion.live, false));
     overwritten
         .chain(deleted)
@@ -65,7 +66,7 @@ impl<'a> BackupObjects<'a> {
     /// Returns whether the backup contains the live object. Always `false` if the live object does
     /// not differ from the plan.
     fn has(&self, object: &PlannedObject) -> bool {
-        object.live.as_ref().is_some_and(|live| self.contains(&object.name, live))
+        object.target.live.as_ref().is_some_and(|live| self.contains(&object.name, live))
     }
 
     fn contains(&self, name: &ObjectName, live: &LiveObject) -> bool {

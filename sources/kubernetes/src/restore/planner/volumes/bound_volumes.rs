@@ -44,7 +44,7 @@ pub(crate) fn keep_live_settings(
         if assigned_fields::is_same(kind, &live.bytes, &object.bytes) {
             (seen.found, seen.live) = (LiveObjectState::Same, None);
         }
-        object.left_behind.extend(notes);
+        object.backup.left_behind.extend(notes);
     }
     seen
 }
@@ -64,18 +64,18 @@ pub(crate) async fn skip_unclaimed(
     pods: &HashSet<ObjectName>,
 ) -> Result<(), KubeRestoreError> {
     let mut claims: HashMap<ObjectName, usize> = HashMap::new();
-    for (place, volume) in objects.iter().enumerate() {
-        if volume.action != RestoreAction::Unchanged || volume.is_released {
-            claims.extend(claim(volume).map(|claim| (claim, place)));
+    for (index, volume) in objects.iter().enumerate() {
+        if volume.action != RestoreAction::Unchanged || volume.target.is_released {
+            claims.extend(claim(volume).map(|claim| (claim, index)));
         }
     }
     let mut left = Vec::new();
-    claims.retain(|claim, place| {
+    claims.retain(|claim, index| {
         let Ok(found) = objects.binary_search_by(|object| object.name.cmp(claim)) else {
             return true;
         };
-        if objects[found].action == RestoreAction::Skip && objects[found].live.is_none() {
-            left.push(*place);
+        if objects[found].action == RestoreAction::Skip && objects[found].target.live.is_none() {
+            left.push(*index);
         }
         false
     });
@@ -87,22 +87,22 @@ pub(crate) async fn skip_unclaimed(
             continue;
         }
         let Some(name) = ObjectName::parse(&item.key.path) else { continue };
-        if let Some(place) = claims.get(&decide::mapped(&name, &options.namespaces)) {
-            unread.insert(item_place, (name, *place));
+        if let Some(index) = claims.get(&decide::mapped(&name, &options.namespaces)) {
+            unread.insert(item_place, (name, *index));
         }
     }
-    let places: Vec<usize> = unread.keys().copied().collect();
-    for (item, bytes) in contents(backup, &places).await? {
-        let Some((name, place)) = unread.get(&item) else { continue };
+    let indexes: Vec<usize> = unread.keys().copied().collect();
+    for (item, bytes) in contents(backup, &indexes).await? {
+        let Some((name, index)) = unread.get(&item) else { continue };
         let value = serde_json::from_slice(&bytes).unwrap_or_default();
         let owners = order::owners(name, &value).into_iter();
         let mut owners = owners.map(|owner| decide::mapped(&owner, &options.namespaces));
         if owners.any(|owner| decide::is_pod(&owner) && !pods.contains(&owner)) {
-            left.push(*place);
+            left.push(*index);
         }
     }
-    for place in left {
-        objects[place].skip(ActionGround::Exclusion, PVC_SKIPPED_REASON);
+    for index in left {
+        objects[index].skip(ActionGround::Exclusion, PVC_SKIPPED_REASON);
     }
     Ok(())
 }

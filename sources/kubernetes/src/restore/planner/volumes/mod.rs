@@ -45,7 +45,7 @@ pub(crate) fn required_volumes(
     let known: HashSet<&ObjectName> = objects.iter().map(|object| &object.name).collect();
     let claimed: HashSet<String> = objects.iter().filter_map(PlannedObject::volume).collect();
     let items = backup.manifest().items.iter().enumerate();
-    let volume = |(place, item): (usize, &Item)| {
+    let volume = |(index, item): (usize, &Item)| {
         let of_source = options.choice.matches_source(item);
         let name = ObjectName::parse(&item.key.path).filter(|_| item.kind == ItemKind::Object)?;
         let is_needed = name.kind.is("", "PersistentVolume") && claimed.contains(&name.name);
@@ -53,7 +53,7 @@ pub(crate) fn required_volumes(
             && of_source
             && !options.choice.exclude.matches(&item.key.path)
             && !known.contains(&name))
-        .then_some(SelectedObject { place, name, for_others: true })
+        .then_some(SelectedObject { index, name, is_dependency: true })
     };
     if claimed.is_empty() { Vec::new() } else { items.filter_map(volume).collect() }
 }
@@ -62,7 +62,7 @@ pub(crate) fn required_volumes(
 /// now use another volume, and restoring its old one would hand that to the next PVC of the same
 /// name.
 pub(crate) fn claimed(objects: &[PlannedObject]) -> HashSet<String> {
-    let volume = |claim: &PlannedObject| match &claim.live {
+    let volume = |claim: &PlannedObject| match &claim.target.live {
         Some(live) if claim.action != RestoreAction::Overwrite => {
             live.value()["spec"]["volumeName"].as_str().map(str::to_owned)
         }
@@ -70,7 +70,8 @@ pub(crate) fn claimed(objects: &[PlannedObject]) -> HashSet<String> {
     };
     let claims = objects.iter().filter(|object| object.name.kind.is("", "PersistentVolumeClaim"));
     // A skipped PVC that does not exist needs no volume.
-    let claims = claims.filter(|claim| claim.live.is_some() || claim.action != RestoreAction::Skip);
+    let claims =
+        claims.filter(|claim| claim.target.live.is_some() || claim.action != RestoreAction::Skip);
     claims.filter_map(volume).collect()
 }
 
@@ -79,12 +80,12 @@ pub(crate) fn claimed(objects: &[PlannedObject]) -> HashSet<String> {
 pub(crate) async fn free_claims(api: &KubeApi, kinds: &ServedKinds, objects: &mut [PlannedObject]) {
     let Some(volumes) = kinds.get(&KindName::new("", "PersistentVolume")) else { return };
     let claims = objects.iter().enumerate();
-    let claims = claims.filter_map(|(place, claim)| {
+    let claims = claims.filter_map(|(index, claim)| {
         let volume = volumes.object(None, &claim.volume()?);
         let is_restored = objects.binary_search_by(|object| object.name.cmp(&volume)).is_ok();
-        Some((place, claim.name.clone(), volume, is_restored))
+        Some((index, claim.name.clone(), volume, is_restored))
     });
-    let looks = claims.map(|(place, claim, volume, is_restored)| async move {
+    let looks = claims.map(|(index, claim, volume, is_restored)| async move {
         let is_lost = match volumes.read(api, &volume).await {
             Ok(live) => {
                 let its_own = json!({ "spec": { "claimRef":
@@ -93,14 +94,14 @@ pub(crate) async fn free_claims(api: &KubeApi, kinds: &ServedKinds, objects: &mu
             }
             Err(failure) => failure == ApiFailure::NotFound && !is_restored,
         };
-        is_lost.then_some(place)
+        is_lost.then_some(index)
     });
     let lost: Vec<Option<usize>> = stream::iter(looks.collect::<Vec<_>>())
         .buffer_unordered(MAX_CONCURRENT_LOOKUPS)
         .collect()
         .await;
-    for place in lost.into_iter().flatten() {
-        let claim = &mut objects[place];
+    for index in lost.into_iter().flatten() {
+        let claim = &mut objects[index];
         let mut value: Value = serde_json::from_slice(&claim.bytes).unwrap_or_default();
         assigned_fields::clear_assigned(&claim.name.kind, &mut value);
         claim.bytes = Arc::new(normalize::encode(&value));

@@ -78,7 +78,7 @@ async fn list(api: &KubeApi) -> Result<Classes, ApiFailure> {
 /// Keeps restored classes from becoming a default beside the target's own.
 fn keep_default(live: &Classes, overwrites: bool, objects: &mut [PlannedObject]) {
     let mut defaults = defaults(live);
-    for class in objects.iter().filter(|it| overwrites && is_class(it) && !it.for_others) {
+    for class in objects.iter().filter(|it| overwrites && is_class(it) && !it.is_dependency) {
         if !is_default(&content(class)) {
             defaults.remove(&class.name.name);
         }
@@ -198,7 +198,7 @@ fn unbindable_claims(objects: &[PlannedObject], options: &KubeOptions) -> Vec<St
     let kept =
         objects.iter().filter(|it| it.name.kind.is("", "PersistentVolume") && !is_written(it));
     let kept: HashMap<&String, Value> =
-        kept.filter_map(|it| Some((&it.name.name, it.live.as_ref()?.value()))).collect();
+        kept.filter_map(|it| Some((&it.name.name, it.target.live.as_ref()?.value()))).collect();
     let warning = |claim: &PlannedObject| {
         let class = options.transforms.new_classes(&claim.adapted.transforms).pop()?;
         let volume = claim.volume()?;
@@ -238,7 +238,7 @@ fn is_class(object: &PlannedObject) -> bool {
 }
 
 fn is_written(object: &PlannedObject) -> bool {
-    object.action == RestoreAction::Create || object.action.writes() && !object.for_others
+    object.action == RestoreAction::Create || object.action.writes() && !object.is_dependency
 }
 
 fn content(object: &PlannedObject) -> Value {

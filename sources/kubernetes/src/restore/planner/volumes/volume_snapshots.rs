@@ -34,7 +34,7 @@ pub(crate) async fn required_contents(
         return Ok(Vec::new());
     }
     let mut found = Vec::new();
-    for (place, item) in backup.manifest().items.iter().enumerate() {
+    for (index, item) in backup.manifest().items.iter().enumerate() {
         let of_source = options.choice.matches_source(item);
         let name = ObjectName::parse(&item.key.path).filter(|_| item.kind == ItemKind::Object);
         let name = name.filter(|name| snapshot::is_content(&name.kind));
@@ -42,22 +42,23 @@ pub(crate) async fn required_contents(
             name.filter(|_| of_source && !options.choice.exclude.matches(&item.key.path))
             && !objects.iter().any(|object| object.name == name)
         {
-            found.push(SelectedObject { place, name, for_others: true });
+            found.push(SelectedObject { index, name, is_dependency: true });
         }
     }
-    let places: Vec<usize> = found.iter().map(|chosen| chosen.place).collect();
-    let contents = contents(backup, &places).await?;
+    let indexes: Vec<usize> = found.iter().map(|chosen| chosen.index).collect();
+    let contents = contents(backup, &indexes).await?;
     let is_of_chosen = |chosen: &SelectedObject| {
-        let bytes = contents.get(&chosen.place).map(|bytes| bytes.as_slice()).unwrap_or_default();
+        let bytes = contents.get(&chosen.index).map(|bytes| bytes.as_slice()).unwrap_or_default();
         let value: Value = serde_json::from_slice(bytes).unwrap_or_default();
-        let of = snapshot::snapshot_of_content(&value);
+        let bound = snapshot::snapshot_of_content(&value);
         // Compare with the original namespace if the snapshot is mapped to another one.
-        of.is_some_and(|of| {
+        bound.is_some_and(|bound| {
             objects.iter().any(|object| {
-                let (was, is) = (object.copied_from.as_ref(), object.name.namespace.as_ref());
-                object.name.kind == of.kind
-                    && object.name.name == of.name
-                    && was.or(is) == of.namespace.as_ref()
+                let (was, current) =
+                    (object.backup.copied_from.as_ref(), object.name.namespace.as_ref());
+                object.name.kind == bound.kind
+                    && object.name.name == bound.name
+                    && was.or(current) == bound.namespace.as_ref()
             })
         })
     };
@@ -75,17 +76,17 @@ pub(crate) async fn plan_snapshots(
     objects: &mut [PlannedObject],
 ) -> SkippedSnapshots {
     let mut values: HashMap<usize, Value> = HashMap::new();
-    for (place, object) in objects.iter().enumerate() {
+    for (index, object) in objects.iter().enumerate() {
         if snapshot::is_snapshot(&object.name.kind) || snapshot::is_content(&object.name.kind) {
-            values.insert(place, serde_json::from_slice(&object.bytes).unwrap_or_default());
+            values.insert(index, serde_json::from_slice(&object.bytes).unwrap_or_default());
         }
     }
     values.retain(|_, value| SnapshotProvisioning::of(value) == SnapshotProvisioning::Taken);
-    let names = values.keys().map(|place| (*place, objects[*place].name.clone()));
-    let look = |(place, name): (usize, ObjectName)| async move {
+    let names = values.keys().map(|index| (*index, objects[*index].name.clone()));
+    let look = |(index, name): (usize, ObjectName)| async move {
         // The comparison reports read failures.
         let live = kinds.get(&name.kind)?.read(api, &name).await.ok()?;
-        Some((place, SnapshotProvisioning::of(&live)))
+        Some((index, SnapshotProvisioning::of(&live)))
     };
     let looks = names.collect::<Vec<_>>();
     let live: HashMap<usize, SnapshotProvisioning> = stream::iter(looks)
@@ -94,46 +95,47 @@ pub(crate) async fn plan_snapshots(
         .filter_map(async |l| l)
         .collect()
         .await;
-    let is_content = |place: &usize| snapshot::is_content(&objects[*place].name.kind);
+    let is_content = |index: &usize| snapshot::is_content(&objects[*index].name.kind);
     let contents: HashMap<ObjectName, usize> = values
         .iter()
-        .filter(|(place, _)| is_content(place))
-        .filter_map(|(place, value)| Some((snapshot::snapshot_of_content(value)?, *place)))
+        .filter(|(index, _)| is_content(index))
+        .filter_map(|(index, value)| Some((snapshot::snapshot_of_content(value)?, *index)))
         .collect();
     let snapshots: HashMap<ObjectName, usize> = values
         .keys()
-        .filter(|place| !is_content(place))
-        .map(|place| (objects[*place].name.clone(), *place))
+        .filter(|index| !is_content(index))
+        .map(|index| (objects[*index].name.clone(), *index))
         .collect();
     let mut left = SkippedSnapshots::new();
-    let pairs = snapshots.iter().map(|(name, place)| (Some(*place), contents.get(name).copied()));
-    let alone = contents.iter().filter(|(of, _)| !snapshots.contains_key(of));
-    let pairs: Vec<_> = pairs.chain(alone.map(|(_, place)| (None, Some(*place)))).collect();
+    let pairs = snapshots.iter().map(|(name, index)| (Some(*index), contents.get(name).copied()));
+    let alone = contents.iter().filter(|(name, _)| !snapshots.contains_key(name));
+    let pairs: Vec<_> = pairs.chain(alone.map(|(_, index)| (None, Some(*index)))).collect();
     for (taken, content) in pairs {
-        let of_content = content
-            .map(|place| (objects[place].snapshot_handle.is_some(), live.get(&place).copied()));
+        let of_content = content.map(|index| {
+            (objects[index].backup.snapshot_handle.is_some(), live.get(&index).copied())
+        });
         let ways = snapshot::restore_actions(
-            taken.and_then(|place| live.get(&place).copied()),
+            taken.and_then(|index| live.get(&index).copied()),
             of_content,
         );
-        let content_name = content.map(|place| objects[place].name.clone());
-        for (place, way) in [(taken, ways.0), (content, ways.1)] {
-            let Some(place) = place else { continue };
-            let object = &mut objects[place];
+        let content_name = content.map(|index| objects[index].name.clone());
+        for (index, way) in [(taken, ways.0), (content, ways.1)] {
+            let Some(index) = index else { continue };
+            let object = &mut objects[index];
             match way {
                 SnapshotRestoreAction::AsItWas => {}
                 SnapshotRestoreAction::Left(reason) => {
                     left.insert(object.name.clone(), reason);
                 }
                 SnapshotRestoreAction::Preprovisioned => {
-                    let Some(mut value) = values.remove(&place) else { continue };
-                    match (&object.snapshot_handle, &content_name) {
+                    let Some(mut value) = values.remove(&index) else { continue };
+                    match (&object.backup.snapshot_handle, &content_name) {
                         (Some(handle), _) => {
                             snapshot::make_content_preprovisioned(&mut value, handle)
                         }
                         (None, Some(content)) => {
                             snapshot::make_snapshot_preprovisioned(&mut value, &content.name);
-                            object.owners.push(content.clone());
+                            object.backup.owners.push(content.clone());
                         }
                         (None, None) => {}
                     }
