@@ -2,7 +2,7 @@
 
 use proto_types::Sequence;
 
-use super::BackupView;
+use super::BackupItems;
 
 /// Items deleted within this time of the rest are treated as part of the loss, not as deleted on
 /// purpose.
@@ -10,7 +10,7 @@ const LOSS_WINDOW_MILLIS: u64 = 60_000;
 
 /// Returns the newest backup that has any of the items, given backups newest first. Prefers a
 /// slightly older one that has more, because a backup follows each deletion within seconds.
-pub fn last_before_loss(seen: &[BackupView]) -> Option<Sequence> {
+pub fn last_before_loss(seen: &[BackupItems]) -> Option<Sequence> {
     let backups =
         seen.iter().map(|of| (of.info.sequence, of.info.taken_ms.as_millis(), of.items.len()));
     of_counts(backups)

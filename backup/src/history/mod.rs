@@ -41,7 +41,7 @@ pub type UnreadBackups = Vec<(Sequence, String)>;
 
 /// The selected items of one backup.
 #[derive(Debug, Clone)]
-pub struct BackupView {
+pub struct BackupItems {
     pub info: BackupInfo,
     pub items: LayeredItems,
     /// The status of each source, according to the manifest.
@@ -52,7 +52,7 @@ pub struct BackupView {
     pub metadata: Arc<SourceMetadata>,
 }
 
-impl BackupView {
+impl BackupItems {
     /// Selects the items of an opened backup.
     pub fn of(backup: &OpenedBackup, wanted: &HistoryItemFilter) -> Self {
         let items = backup.manifest().items.iter().filter(|item| wanted(item));
@@ -75,7 +75,7 @@ pub fn everything() -> HistoryItemFilter {
 #[derive(Debug, Default)]
 pub struct History {
     /// Every backup that was read, newest first.
-    pub seen: Vec<BackupView>,
+    pub seen: Vec<BackupItems>,
     /// The backups that could not be read.
     pub unread: UnreadBackups,
 }
@@ -101,7 +101,7 @@ pub async fn search(
     progress: &dyn Progress,
 ) -> Result<History, BackupReadError> {
     let mut all = Vec::new();
-    let see = |seen: BackupView| {
+    let see = |seen: BackupItems| {
         let is_done = until == SearchDepth::Found && !seen.items.is_empty();
         all.push(seen);
         if is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
@@ -125,7 +125,7 @@ pub async fn walk(
     backups: &[BackupInfo],
     wanted: Option<&HistoryItemFilter>,
     progress: &dyn Progress,
-    mut see: impl FnMut(BackupView) -> ControlFlow<()>,
+    mut see: impl FnMut(BackupItems) -> ControlFlow<()>,
 ) -> Result<UnreadBackups, BackupReadError> {
     let needs = |info: &BackupInfo| [Some(info.manifest), info.base].into_iter().flatten();
     let mut order: Vec<(BundleId, &BackupInfo)> = Vec::new();
@@ -171,7 +171,7 @@ pub async fn walk(
 fn list(
     info: &BackupInfo,
     parts: &HashMap<BundleId, Result<ManifestView, String>>,
-) -> Result<BackupView, String> {
+) -> Result<BackupItems, String> {
     let part = |id: &BundleId| match parts.get(id) {
         Some(Ok(part)) => Ok(part),
         Some(Err(reason)) => Err(reason.clone()),
@@ -195,7 +195,7 @@ fn list(
         }
     };
     let (source_statuses, predecessor) = (own.source_statuses.clone(), Some(own.predecessor));
-    Ok(BackupView { info: info.clone(), items, source_statuses, predecessor, metadata })
+    Ok(BackupItems { info: info.clone(), items, source_statuses, predecessor, metadata })
 }
 
 #[cfg(test)]

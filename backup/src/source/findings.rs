@@ -15,7 +15,7 @@ pub fn raise(
     raise_as(kind, kind.severity, subject, message)
 }
 
-/// Builds a finding that protects the backups `held_points` from retention while it is open.
+/// Builds a finding that protects `held_backups` from retention while it is open.
 pub fn raise_holding(
     kind: &FindingKind,
     subject: &str,

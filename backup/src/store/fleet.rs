@@ -40,7 +40,7 @@ pub struct FleetBackupStore {
 impl FleetBackupStore {
     /// Finds a backup with a linearizable read and takes a read lease on its bundles.
     ///
-    /// Fails with `CLUSTER_NOT_FOUND`, `BACKUP_NOT_FOUND` or an RPC error.
+    /// Fails with `CLUSTER_NOT_FOUND`, `POINT_NOT_FOUND` or an RPC error.
     #[proto::boxed]
     pub async fn open(
         client: Arc<FleetClient>,

@@ -77,7 +77,7 @@ pub struct Session {
 }
 
 impl Session {
-    /// Creates a session. `operator_dir` is not read until it is needed.
+    /// Creates a session. `user_dir` is not read until it is needed.
     pub fn new(user_dir: Option<PathBuf>, env: Env, observer: Arc<dyn Observer>) -> Self {
         Self {
             user_dir,

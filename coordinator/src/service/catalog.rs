@@ -46,10 +46,10 @@ fn page_token(token: &str) -> Result<Option<(u32, LogIndex)>, ApiError> {
     if token.is_empty() {
         return Ok(None);
     }
-    let index = token.split_once('.').and_then(|(generation, index)| {
+    let position = token.split_once('.').and_then(|(generation, index)| {
         Some((generation.parse().ok()?, index.parse().map(LogIndex::new).ok()?))
     });
-    index.map(Some).ok_or_else(|| {
+    position.map(Some).ok_or_else(|| {
         convert::invalid("page_token: pass the next_page_token of the previous page, unchanged")
     })
 }
@@ -218,7 +218,7 @@ impl CatalogService {
             return Ok(());
         }
         let has_newer = self.0.bundle_manager.catalog_has_newer(state, cluster.id, found, until);
-        // Agents must keep backing up. After `BACKUP_NOT_FOUND`, all releases get the parent of their
+        // Agents must keep backing up. After `POINT_NOT_FOUND`, all releases get the parent of their
         // next backup from a new session.
         let is_agent = caller.restricted_to().is_some();
         let code = match has_newer.await {

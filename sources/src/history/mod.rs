@@ -12,7 +12,7 @@ mod timeline;
 
 use std::ops::ControlFlow;
 
-use backup::history::{BackupView, HistoryItemFilter, HistoryReader, UnreadBackups, walk};
+use backup::history::{BackupItems, HistoryItemFilter, HistoryReader, UnreadBackups, walk};
 use backup::opened::BackupReadError;
 use backup::progress::Progress;
 use backup::store::BackupInfo;
@@ -43,7 +43,7 @@ pub async fn timeline(
     progress: &dyn Progress,
 ) -> Result<(Timeline, UnreadBackups), BackupReadError> {
     let mut timeline = Timeline::new(wanted.clone());
-    let see = |seen: BackupView| {
+    let see = |seen: BackupItems| {
         let is_done = since.is_some_and(|since| seen.info.committed_ms < since);
         timeline.add_older(seen);
         if is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }

@@ -1,6 +1,6 @@
 //! Tests for the change history of items across all kinds of sources.
 
-use backup::history::{BackupView, ItemChangeKind, LayeredItems, everything};
+use backup::history::{BackupItems, ItemChangeKind, LayeredItems, everything};
 use backup::store::BackupInfo;
 use backup::testing::{info, item};
 use bundle::{Completeness, Item, ItemKind, SourceStatus};
@@ -10,9 +10,9 @@ use crate::history::{RestoreCandidate, Timeline};
 
 /// Builds a backup with its own manifest, which follows the previous backup's. `menu` is the
 /// content of its only file.
-fn seen(number: u8, menu: Option<u8>) -> BackupView {
+fn seen(number: u8, menu: Option<u8>) -> BackupItems {
     let items = menu.map(|content| item("files", "menu", ItemKind::File, content));
-    BackupView {
+    BackupItems {
         info: info(number.into(), 1, number, None),
         items: LayeredItems::full(items.into_iter().collect()),
         source_statuses: vec![SourceStatus {
@@ -25,7 +25,7 @@ fn seen(number: u8, menu: Option<u8>) -> BackupView {
 }
 
 /// Builds a timeline from backups given oldest first.
-fn timeline_of(backups: impl DoubleEndedIterator<Item = BackupView>) -> Timeline {
+fn timeline_of(backups: impl DoubleEndedIterator<Item = BackupItems>) -> Timeline {
     let mut timeline = Timeline::new(everything());
     backups.rev().for_each(|seen| timeline.add_older(seen));
     timeline
@@ -49,7 +49,11 @@ fn history_reports_item_creation_changes_and_deletion() {
         let item = state
             .map(|(content, mode)| Item { mode, ..item("files", "menu", ItemKind::File, content) });
         let items = LayeredItems::full(item.into_iter().collect());
-        BackupView { info: info(number.into(), lineage, number, None), items, ..seen(number, None) }
+        BackupItems {
+            info: info(number.into(), lineage, number, None),
+            items,
+            ..seen(number, None)
+        }
     }));
     let found: Vec<_> = timeline.version_runs().into_values().collect();
     assert_eq!((found.len(), found[0][0].item.key.path.as_slice()), (1, &b"menu"[..]));
@@ -72,14 +76,14 @@ fn history_reports_item_creation_changes_and_deletion() {
 
 #[test]
 fn history_gives_time_range_when_backups_are_pruned() {
-    let after = |manifest: u8, seen: BackupView| BackupView {
+    let after = |manifest: u8, seen: BackupItems| BackupItems {
         predecessor: Some(BundleId::from_bytes([manifest; 32])),
         ..seen
     };
     // An unchanged backup that reuses the manifest of `of`.
-    let unchanged = |number: u8, of: BackupView| {
+    let unchanged = |number: u8, of: BackupItems| {
         let info = info(number.into(), 1, 0, None);
-        BackupView {
+        BackupItems {
             info: BackupInfo { manifest: of.info.manifest, statement: Some([0; 64]), ..info },
             ..of
         }
@@ -127,7 +131,7 @@ fn history_never_suggests_backup_with_failed_source() {
         (2, failed.clone()),
         (3, failed),
     ];
-    let timeline = timeline_of((1..8).zip(states).map(|(number, (content, state))| BackupView {
+    let timeline = timeline_of((1..8).zip(states).map(|(number, (content, state))| BackupItems {
         source_statuses: vec![SourceStatus { source: "files".to_owned(), state }],
         ..seen(number, Some(content))
     }));

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use backup::history::item_comparison::have_same_keys;
 use backup::history::items::find;
-use backup::history::{BackupView, HistoryItemFilter, ItemChangeKind, ItemPair, LayeredItems};
+use backup::history::{BackupItems, HistoryItemFilter, ItemChangeKind, ItemPair, LayeredItems};
 use backup::store::BackupInfo;
 use bundle::{Completeness, Item, ItemKey, SourceMetadata, SourceStatus};
 use proto_types::{BundleId, LogTime};
@@ -93,7 +93,7 @@ impl Timeline {
     /// Adds a backup that is older than all added so far.
     pub fn add_older(
         &mut self,
-        BackupView { info, items, source_statuses, predecessor, metadata }: BackupView,
+        BackupItems { info, items, source_statuses, predecessor, metadata }: BackupItems,
     ) {
         if self.metadata.last() != Some(&metadata) {
             self.metadata.push(metadata);

@@ -40,7 +40,7 @@ impl Controller {
     /// Starts a replica on a free loopback address. With a `delay`, its REST port opens after that
     /// time, and its webhooks a second later.
     pub async fn add_replica(&self, ip: IpAddr, identity: Identity, delay: Duration) {
-        assert!(ip.is_loopback(), "a counterpart listens on the loopback only");
+        assert!(ip.is_loopback(), "the mock listens on the loopback only");
         let ports = ListenerSet::default();
         let replica =
             Replica { identity: identity.clone(), ports: ports.clone(), is_paused: false };

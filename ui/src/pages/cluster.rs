@@ -38,13 +38,13 @@ struct ClusterPage<'a> {
     /// `None` while it is loading.
     timeline: Option<Result<Timeline>>,
     /// Newest first.
-    rows: Vec<BackupRow<'a>>,
+    rows: Vec<BackupTableRow<'a>>,
     pager: Pager,
     /// The task that the user has just started.
     task: Option<TaskView>,
 }
 
-struct BackupRow<'a> {
+struct BackupTableRow<'a> {
     backup: &'a BackupView,
     drill: Option<&'a DrillRecordView>,
     hold: Option<&'a HoldView>,
@@ -99,7 +99,7 @@ pub(crate) async fn show(request: &PageRequest) -> Result<Reply> {
     )?;
     detail.clock_warning.iter().for_each(|warning| request.activity.warn(warning));
     let (backups, pager) = request.paginate(&listed.backups, BACKUPS_PER_PAGE);
-    let rows = backups.iter().map(|backup| BackupRow {
+    let rows = backups.iter().map(|backup| BackupTableRow {
         backup,
         drill: drills.iter().rfind(|drill| drill.point == backup.point),
         hold: detail.holds.iter().find(|hold| hold.point == backup.point),

@@ -53,7 +53,7 @@ pub struct NowArgs {
 
 #[derive(serde::Serialize)]
 struct NowView<'a> {
-    #[serde(rename = "point", flatten)]
+    #[serde(flatten)]
     backup: &'a BackupView,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     unconfirmed: bool,

@@ -220,8 +220,8 @@ impl ChangesQuery<'_> {
         let is_later =
             |info: &&BackupInfo| self.until.is_some_and(|until| info.committed_ms > until);
         // Include the first backup after the range, which closes a gap if there is one.
-        let infos = &backups.backups
-            [backups.backups.iter().take_while(is_later).count().saturating_sub(1)..];
+        let infos =
+            &backups.infos[backups.infos.iter().take_while(is_later).count().saturating_sub(1)..];
         let reader = backups.reader(self.keys, self.cluster_count);
         let mut wanted = self.wanted.clone();
         if !self.search.is_empty() {
@@ -273,7 +273,7 @@ impl ChangesQuery<'_> {
         let is_origin_proven =
             backups.opened.origin() == BundleOrigin::Proven && !reader.has_seen_replaced_signer();
         let removed = self.repository.take_removed(cluster, &mut unread).await?;
-        let newest = backups.backups[0].committed_ms;
+        let newest = backups.infos[0].committed_ms;
         Ok(ClusterChanges {
             timeline,
             wanted,

@@ -87,7 +87,7 @@ impl Client {
         repository.save_heads(&mut heads.lock().unwrap_or_else(PoisonError::into_inner))?;
 
         // The listing is newest first.
-        let (all, mut indexes) = (&backups.backups, BTreeSet::from([0_usize]));
+        let (all, mut indexes) = (&backups.infos, BTreeSet::from([0_usize]));
         for index in (0..all.len()).filter(|index| held.contains(&all[*index].sequence.get())) {
             indexes.extend(index.saturating_sub(LATER_BACKUPS)..=index + EARLIER_BACKUPS);
         }

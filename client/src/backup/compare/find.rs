@@ -19,7 +19,7 @@ use sources::content_search::{self, ContentMatches};
 use sources::history::{ItemVersionRun, NameSearch, TEXT_BYTES_MAX, Timeline};
 
 use super::lifetime::{
-    LastGoodBackups, Lifetime, has_children, is_live, lifetimes, match_periods, restorable_place,
+    LastGoodBackups, Lifetime, has_children, is_live, lifetimes, match_periods, restorable_index,
     run_at,
 };
 use super::scan::{ClusterAnswer, require_fully_read};
@@ -292,7 +292,7 @@ impl FindQuery<'_> {
         let tracked: HistoryItemFilter =
             Arc::new(move |item: &Item| matches(item) || defined_namespace(item).is_some());
         let (timeline, mut unread) =
-            sources::history::timeline(&reader, &backups.backups, (&tracked, None), &NoProgress)
+            sources::history::timeline(&reader, &backups.infos, (&tracked, None), &NoProgress)
                 .await?;
         let runs = timeline.version_runs();
         let mut contents = ContentMatches::default();
@@ -446,7 +446,7 @@ impl FindQuery<'_> {
             });
             let listed = || runs.iter().find(|run| run.change != ItemChangeKind::Deleted);
             let Some(run) = live.as_ref().or_else(listed) else { continue };
-            let (restorable, caveat) = restorable_place(&candidates, run);
+            let (restorable, caveat) = restorable_index(&candidates, run);
             let index = restorable.unwrap_or(run.last);
             let contents = defined_namespace(run.item).filter(|_| live.is_some());
             let restore_args = restorable.map(|_| {

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use backup::OpenedBackup;
 use backup::diff::field_managers::ChangeAttribution;
 use backup::diff::{ContentComparison, RenderedChange};
-use backup::history::{self, BackupView, HistoryItemFilter, HistoryReader, ItemChangeKind};
+use backup::history::{self, BackupItems, HistoryItemFilter, HistoryReader, ItemChangeKind};
 use backup::inspect::item_kind_name;
 use backup::text::escape::{self, plain};
 use bundle::{Item, ItemKey, ItemKind};
@@ -21,7 +21,7 @@ use sources::history::{
     TimelineStep,
 };
 
-use super::lifetime::{has_children, restorable_place};
+use super::lifetime::{has_children, restorable_index};
 use crate::backup::items::filter::{LIST_ITEMS, ObjectSelection, path_of};
 use crate::backup::items::targets;
 use crate::backup::{BackupKey, DiffOptions, ItemFilter, ItemId, Repository, open_export_file};
@@ -300,7 +300,7 @@ async fn search_repository(
     let read = async {
         let search = async |kinds: &Arc<KindCatalog>| {
             let wanted = filter(kinds);
-            sources::history::timeline(&reader, &backups.backups, (&wanted, None), &listener).await
+            sources::history::timeline(&reader, &backups.infos, (&wanted, None), &listener).await
         };
         let mut kinds = Arc::new(KindCatalog::default());
         Arc::make_mut(&mut kinds).add_backup(&backups.opened).await?;
@@ -308,7 +308,7 @@ async fn search_repository(
         // The name may belong to a kind that only older backups have.
         if !kinds.is_empty() && (timeline.version_runs().is_empty() || text.contains(',')) {
             let newest = kinds.clone();
-            Arc::make_mut(&mut kinds).add_history(&reader, &backups.backups).await?;
+            Arc::make_mut(&mut kinds).add_history(&reader, &backups.infos).await?;
             if kinds != newest {
                 (timeline, unread) = search(&kinds).await?;
             }
@@ -398,7 +398,7 @@ async fn search_files(
     let mut timeline = Timeline::new(wanted);
     backups
         .iter()
-        .for_each(|backup| timeline.add_older(BackupView::of(backup, &history::everything())));
+        .for_each(|backup| timeline.add_older(BackupItems::of(backup, &history::everything())));
     let readers: Vec<HistoryReader<'_>> = backups.iter().map(HistoryReader::of).collect();
     let rendered = compute_diffs(&timeline, |index| &readers[index], &options.lines).await?;
     Ok(HistorySearchResult {
@@ -478,7 +478,7 @@ impl VersionViewBuilder<'_> {
         version_run: &ItemVersionRun<'_>,
         is_other: bool,
     ) -> (Option<Vec<String>>, Option<String>) {
-        let (index, caveat) = restorable_place(&self.ways, version_run);
+        let (index, caveat) = restorable_index(&self.ways, version_run);
         (index.map(|index| self.command(version_run.item, index, is_other)), caveat)
     }
 

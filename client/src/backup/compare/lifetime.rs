@@ -217,7 +217,7 @@ pub(super) fn namespace_deletions(timeline: &Timeline) -> Vec<NamespaceDeletion<
 
 /// Returns the index of the backup to restore a version from, and a warning about it or the reason
 /// that there is none.
-pub(super) fn restorable_place(
+pub(super) fn restorable_index(
     candidates: &RestoreCandidateIndex<'_>,
     version_run: &ItemVersionRun<'_>,
 ) -> (Option<usize>, Option<String>) {

@@ -132,7 +132,7 @@ impl Repository {
                     backups.retain(|info| info.sequence < sequence);
                     backups.insert(0, opened.info().clone());
                 }
-                return Ok(ClusterBackups { opened, heads, backups });
+                return Ok(ClusterBackups { opened, heads, infos: backups });
             }
             Err(error) if error.code() == Code::WrongKey => error,
             Err(error) => return Err(error),
@@ -143,7 +143,7 @@ impl Repository {
         let older: Vec<Sequence> = older.map(|two| two[1].sequence).collect();
         for sequence in older {
             match open(BackupSelector::Sequence(sequence)).await {
-                Ok((opened, heads)) => return Ok(ClusterBackups { opened, heads, backups }),
+                Ok((opened, heads)) => return Ok(ClusterBackups { opened, heads, infos: backups }),
                 // The backup may have been pruned after it was listed.
                 Err(error) if matches!(error.code(), Code::WrongKey | Code::PointNotFound) => {}
                 Err(error) => return Err(error),
@@ -171,7 +171,7 @@ pub(crate) struct ClusterBackups {
     pub(crate) opened: OpenedBackup,
     heads: KnownHeads,
     /// Newest first.
-    pub(crate) backups: Vec<BackupInfo>,
+    pub(crate) infos: Vec<BackupInfo>,
 }
 
 impl ClusterBackups {
@@ -184,7 +184,7 @@ impl ClusterBackups {
         let mut kinds = KindCatalog::default();
         kinds.add_backup(&self.opened).await?;
         if !kinds.is_empty() && search.names_kinds() {
-            kinds.add_history(reader, &self.backups).await?;
+            kinds.add_history(reader, &self.infos).await?;
         }
         Ok(kinds)
     }

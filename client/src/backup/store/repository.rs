@@ -32,11 +32,11 @@ impl Session {
         }
     }
 
-    /// Loads the user's pins, if there is an operator directory. A restore must work without one.
+    /// Loads the user's pins, if there is a user directory. A restore must work without one.
     pub(crate) fn optional_pins(&self) -> Result<KnownHeads> {
-        let user =
+        let user_dir =
             self.user_dir().ok().filter(|it| it.join(crate::connection::config::FILE).exists());
-        Ok(match user {
+        Ok(match user_dir {
             Some(directory) => KnownHeads::load(&Config::load(&directory)?.pins)?,
             None => KnownHeads::in_memory(),
         })

@@ -269,14 +269,14 @@ impl DeletionSearch {
         }
         let reason = format!(
             "{BEFORE_DELETION} is {}, committed {}: {explanation}",
-            backup.backup, backup.committed
+            backup.id, backup.committed
         );
         (plain(&reason), warnings.iter().map(|warning| plain(warning)).collect())
     }
 
     fn not_found(&self, cluster: &str) -> Error {
         let (message, remedy) = match &self.backup {
-            Some(Recommendation { backup, flags, .. }) => (
+            Some(Recommendation { id: backup, flags, .. }) => (
                 "the selection was already being deleted in the backups that have it".to_owned(),
                 format!(
                     "to recreate the terminating objects, pass --backup {backup}{flags} instead of --at"

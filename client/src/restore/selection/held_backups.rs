@@ -45,7 +45,7 @@ pub(crate) struct BackupBeforeLoss {
 impl BackupBeforeLoss {
     pub(crate) fn view(&self) -> HeldBackup {
         HeldBackup {
-            point: self.backup.backup.clone(),
+            point: self.backup.id.clone(),
             finding: self.finding.as_ref().map(|finding| finding.kind.clone()),
             source: self.finding.as_ref().map(|finding| finding.subject.clone()),
             command: self.command.clone(),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use backup::OpenedBackup;
 use backup::history::{
-    self, BackupView, HistoryItemFilter, HistoryReader, SearchDepth, UnreadBackups,
+    self, BackupItems, HistoryItemFilter, HistoryReader, SearchDepth, UnreadBackups,
 };
 use backup::patterns::Patterns;
 use backup::restore::RestoreItemSelection;
@@ -152,7 +152,7 @@ impl SelectionHistory {
     async fn filter_contents(
         &mut self,
         reader: &HistoryReader<'_>,
-        view: &BackupView,
+        view: &BackupItems,
     ) -> Result<Option<String>> {
         let is_new = |item: &&Item| {
             self.parts.iter().any(|part| part.choice.needs_content() && part.matches_name(item))
@@ -172,7 +172,7 @@ impl SelectionHistory {
         Ok(unreadable)
     }
 
-    fn add(&mut self, view: BackupView) {
+    fn add(&mut self, view: BackupItems) {
         let (mut namespaces, mut terminating) = (HashSet::new(), HashSet::new());
         for item in view.items.iter() {
             let set = if is_deleted(item) { &mut terminating } else { &mut namespaces };

@@ -83,7 +83,7 @@ impl SelectionState {
 #[derive(Debug, Clone)]
 pub(crate) struct Recommendation {
     pub(crate) sequence: u64,
-    pub(crate) backup: String,
+    pub(crate) id: String,
     /// The commit time, in the user's time zone.
     pub(crate) committed: String,
     /// The number of selected items.
@@ -107,8 +107,8 @@ impl Recommendation {
     /// Returns the command that repeats the restore with this backup.
     pub(crate) fn command(&self, observer: &dyn RestoreObserver) -> String {
         match self.is_before_deletion && self.is_intact() && self.flags.is_empty() {
-            true => observer.before_deletion_command(&self.backup),
-            false => observer.restore_command(&self.backup) + &self.flags,
+            true => observer.before_deletion_command(&self.id),
+            false => observer.restore_command(&self.id) + &self.flags,
         }
     }
 
@@ -119,12 +119,12 @@ impl Recommendation {
 
     /// Adds the instruction to an error's remedy.
     pub(crate) fn add_to(&self, error: Error, observer: &dyn RestoreObserver) -> Error {
-        error.and_remedy(&self.advice(observer)).with_detail(detail::SUGGESTED_BACKUP, &self.backup)
+        error.and_remedy(&self.advice(observer)).with_detail(detail::SUGGESTED_BACKUP, &self.id)
     }
 
     /// Returns the instruction, which ends with the command.
     pub(crate) fn advice(&self, observer: &dyn RestoreObserver) -> String {
-        let (Self { backup, committed, .. }, command) = (self, self.command(observer));
+        let (Self { id: backup, committed, .. }, command) = (self, self.command(observer));
         plain(&match self.state {
             SelectionState::Intact { stuck: 0 } | SelectionState::Absent => {
                 format!("to restore from {backup}, committed {committed}, run: {command}")
@@ -237,7 +237,7 @@ async fn describe(
     }
     Ok(Recommendation {
         sequence: info.sequence.get(),
-        backup,
+        id: backup,
         committed: datetime::local(info.committed_ms, search.session.time_zone()),
         items: survey.selected.len(),
         example: survey.selected.first().map(|index| path_of(&items[*index])).unwrap_or_default(),

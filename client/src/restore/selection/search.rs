@@ -1,7 +1,7 @@
 //! Explains why a restore did not find the requested items, and checks what later backups contain.
 
 use backup::OpenedBackup;
-use backup::history::{self, BackupView, History, HistoryItemFilter, HistoryReader, SearchDepth};
+use backup::history::{self, BackupItems, History, HistoryItemFilter, HistoryReader, SearchDepth};
 use backup::text::escape::plain;
 use bundle::Item;
 use sources::history::ItemNameMatcher;
@@ -59,7 +59,7 @@ impl UnmatchedRestore<'_> {
         }
         let info = self.opened.info();
         let cluster = &info.cluster_name;
-        let here = BackupView::of(self.opened, &self.wanted);
+        let here = BackupItems::of(self.opened, &self.wanted);
         let is_called_so = !here.items.is_empty();
         let items = &self.opened.manifest().items;
         // An item with the exact name was excluded for another reason, so suggesting it would not
@@ -127,7 +127,7 @@ impl UnmatchedRestore<'_> {
             1 => String::new(),
             number => format!(" (and {} more)", number - 1),
         };
-        let (path, backup) = (plain(&found.example), plain(&found.backup));
+        let (path, backup) = (plain(&found.example), plain(&found.id));
         let place = match found.is_intact() {
             true => format!("is in {backup}"),
             false => "was already being deleted in the backups that have it".to_owned(),

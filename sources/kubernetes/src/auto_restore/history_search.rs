@@ -8,7 +8,7 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use backup::history::{self, BackupView, HistoryItemFilter, HistoryReader};
+use backup::history::{self, BackupItems, HistoryItemFilter, HistoryReader};
 use backup::opened::OpenedBackup;
 use backup::progress::NoProgress;
 use backup::source::{AgentBackupAccess, GuardError};
@@ -185,7 +185,7 @@ async fn read_back(
         let backups = backups.map(|backup| BackupInfo::from_wire(through.info().fleet, backup));
         let backups = backups.collect::<Result<Vec<_>, _>>()?;
         let mut flow = ControlFlow::Continue(());
-        let see = |BackupView { info, items, source_statuses, .. }| {
+        let see = |BackupItems { info, items, source_statuses, .. }| {
             let items: Vec<Item> = items.iter().cloned().collect();
             let (sequence, key_bundle, totals) =
                 (info.sequence, info.key_bundle, ManifestTotals::of(&items));

@@ -92,7 +92,7 @@ struct KubeOptions {
     journaled: HashSet<ObjectName>,
 }
 
-/// The party that runs a restore.
+/// The user or agent that runs a restore.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum RestoreCaller {
     /// A user, with their own kubeconfig.

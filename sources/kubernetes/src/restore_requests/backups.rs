@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use backup::history::{
-    self, BackupView, HistoryItemFilter, HistoryReader, ItemChangeKind, ItemPair,
+    self, BackupItems, HistoryItemFilter, HistoryReader, ItemChangeKind, ItemPair,
 };
 use backup::opened::{BackupReadError, OpenedBackup};
 use backup::progress::NoProgress;
@@ -52,7 +52,7 @@ impl NamespaceBackups<'_> {
             }
             opened => opened?,
         };
-        let view = BackupView::of(&backup, &self.with_identity(Arc::new(|_| false)));
+        let view = BackupItems::of(&backup, &self.with_identity(Arc::new(|_| false)));
         let is_open = !self.open_states(&backup, vec![view], None).await?.is_empty();
         Ok(is_open.then(|| backup.with_only(&*self.own_objects())))
     }
@@ -67,8 +67,8 @@ impl NamespaceBackups<'_> {
         let selected: HistoryItemFilter = Arc::new(move |item| own(item) && selected(item));
         let backups = self.list(last.info()).await?;
         // The oldest backup of each series that has the same objects, owner and completeness.
-        let mut states: Vec<BackupView> = Vec::new();
-        let see = |view: BackupView| {
+        let mut states: Vec<BackupItems> = Vec::new();
+        let see = |view: BackupItems| {
             states.pop_if(|newer| {
                 self.is_complete(newer) == self.is_complete(&view)
                     && changes(&view, newer, &|_| true).is_empty()
@@ -83,7 +83,7 @@ impl NamespaceBackups<'_> {
         let (reader, wanted) = (HistoryReader::of(last), self.with_identity(selected.clone()));
         history::walk(&reader, &backups, Some(&wanted), &NoProgress, see).await?;
         let states = self.open_states(last, states, Some(backups)).await?;
-        let entry = |(index, state): (usize, &BackupView)| {
+        let entry = |(index, state): (usize, &BackupItems)| {
             let changes = match states.get(index + 1) {
                 Some(older) => describe(&changes(older, state, &*selected))?,
                 None => "the earliest state that was found".to_owned(),
@@ -102,9 +102,9 @@ impl NamespaceBackups<'_> {
     async fn open_states(
         &self,
         through: &OpenedBackup,
-        mut views: Vec<BackupView>,
+        mut views: Vec<BackupItems>,
         backups: Option<Vec<BackupInfo>>,
-    ) -> Result<Vec<BackupView>, BackupReadError> {
+    ) -> Result<Vec<BackupItems>, BackupReadError> {
         let (reader, count) = (HistoryReader::of(through), views.len());
         // An incomplete backup may have objects of any backup since the last complete one.
         if let Some(oldest) =
@@ -138,7 +138,7 @@ impl NamespaceBackups<'_> {
     async fn is_own(
         &self,
         reader: &HistoryReader<'_>,
-        view: &BackupView,
+        view: &BackupItems,
     ) -> Result<bool, BackupReadError> {
         let keys = self.identity_keys();
         let items: Vec<_> =
@@ -149,7 +149,7 @@ impl NamespaceBackups<'_> {
             if cluster["kubeSystemUid"] == *self.cluster_uid && owner_of(namespace) == Some(&self.owner)))
     }
 
-    fn is_complete(&self, view: &BackupView) -> bool {
+    fn is_complete(&self, view: &BackupItems) -> bool {
         view.source_statuses
             .iter()
             .any(|it| it.source == self.source && it.state == Completeness::Complete)
@@ -201,8 +201,8 @@ impl NamespaceBackups<'_> {
 }
 
 fn changes(
-    older: &BackupView,
-    newer: &BackupView,
+    older: &BackupItems,
+    newer: &BackupItems,
     wanted: &dyn Fn(&Item) -> bool,
 ) -> Vec<ItemPair> {
     older

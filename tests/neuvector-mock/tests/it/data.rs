@@ -25,8 +25,10 @@ impl Recordings {
         let name = format!("strongroom-skips-{}", std::os::unix::process::parent_id());
         let path = std::env::temp_dir().join(name);
         let mut log = std::fs::File::options().create(true).append(true).open(path).unwrap();
-        log.write_all(b"../shared/data/neuvector is missing\tcounterpart: tests on recordings\n")
-            .unwrap();
+        log.write_all(
+            b"../shared/data/neuvector is missing\tneuvector-mock: tests on recordings\n",
+        )
+        .unwrap();
         None
     }
 

@@ -1,4 +1,4 @@
-//! `strongroom operator`: manages users and their roles.
+//! `strongroom user`: manages users and their roles.
 
 mod recover;
 

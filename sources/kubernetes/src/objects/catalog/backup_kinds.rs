@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use backup::history::{self, BackupView, HistoryItemFilter, HistoryReader};
+use backup::history::{self, BackupItems, HistoryItemFilter, HistoryReader};
 use backup::opened::{BackupReadError, OpenedBackup};
 use backup::progress::NoProgress;
 use backup::store::BackupInfo;
@@ -54,7 +54,7 @@ impl KindCatalog {
     ) -> Result<(), BackupReadError> {
         let wanted: HistoryItemFilter = Arc::new(|item: &Item| crd_name(item).is_some());
         let (mut crds, mut last) = (BTreeMap::new(), Arc::default());
-        let see = |BackupView { info, items, metadata, .. }| {
+        let see = |BackupItems { info, items, metadata, .. }| {
             if metadata != last {
                 metadata.values().for_each(|data| self.fill(&Self::decode(data), |_| true));
             }

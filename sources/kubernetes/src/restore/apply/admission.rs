@@ -354,7 +354,7 @@ impl<'a> MissingObjects<'a> {
     }
 
     fn find(&self, name: &ObjectName) -> Option<Value> {
-        let index = self.plan.objects.binary_search_by(|object| object.name.cmp(name)).ok()?;
+        let index = self.plan.index_of(name)?;
         serde_json::from_slice(&self.plan.objects[index].bytes).ok()
     }
 

@@ -58,8 +58,8 @@ impl PlanExecutor<'_> {
             refused.entry(name).or_insert_with(|| (kind, Vec::new())).1.push(*place);
         }
         for (name, (kind, places)) in refused {
-            let planned = self.plan.objects.binary_search_by(|object| object.name.cmp(&name));
-            let result = planned.ok().and_then(|place| done.get(&place));
+            let planned = self.plan.index_of(&name);
+            let result = planned.and_then(|place| done.get(&place));
             let is_as_kept = self.plan.definitions.contains(&name)
                 || result.is_some_and(|result| {
                     !result.outcome.is_bad() && result.outcome != ItemOutcome::Skipped

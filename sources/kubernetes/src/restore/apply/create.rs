@@ -233,7 +233,7 @@ fn remove_create_rejected_fields(kind: &KindName, object: &mut Value, message: &
     }
     let is_named = |key: &String| {
         let places = [format!("annotations.{key}: "), format!("annotations[{key}]: ")];
-        places.iter().any(|index| message.contains(index))
+        places.iter().any(|place| message.contains(place))
     };
     let mut is_less = false;
     // This occurs while the old PriorityClass still exists or is still cached by the server.

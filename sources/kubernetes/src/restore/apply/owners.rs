@@ -150,8 +150,7 @@ impl PlanExecutor<'_> {
     fn is_planned_owner(&self, object: &PlannedObject, owner: &str) -> bool {
         let is_it = |name: &&ObjectName| format!("{}/{}", name.kind.kind, name.name) == owner;
         object.backup.owners.iter().filter(is_it).any(|name| {
-            let planned = self.plan.objects.binary_search_by(|object| object.name.cmp(name));
-            planned.is_ok_and(|index| self.plan.objects[index].action.writes())
+            self.plan.index_of(name).is_some_and(|index| self.plan.objects[index].action.writes())
         })
     }
 
@@ -189,7 +188,7 @@ impl PlanExecutor<'_> {
         if let Some(uid) = self.uids.read().await.get(name) {
             return Ok(uid.clone());
         }
-        let planned = self.plan.objects.binary_search_by(|object| object.name.cmp(name)).ok();
+        let planned = self.plan.index_of(name);
         if let Some(uid) = planned.and_then(|index| self.plan.objects[index].target.uid.clone()) {
             return Ok(Some(uid));
         }

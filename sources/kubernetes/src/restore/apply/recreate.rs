@@ -143,8 +143,9 @@ impl PlanExecutor<'_> {
         drop(known);
         let made = decide::generated_kind(&owner.kind);
         let is_restored = |name: &ObjectName| {
-            let place = self.plan.objects.binary_search_by(|object| object.name.cmp(name));
-            place.is_ok_and(|place| self.plan.objects[place].action != RestoreAction::Skip)
+            self.plan
+                .index_of(name)
+                .is_some_and(|place| self.plan.objects[place].action != RestoreAction::Skip)
         };
         let owned = all.iter().filter(|owned| owned.owner["uid"] == uid);
         let owned = owned.filter(|owned| made.as_ref() != Some(&owned.kind.name));

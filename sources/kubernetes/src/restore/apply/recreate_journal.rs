@@ -224,8 +224,8 @@ impl PlanExecutor<'_> {
         let kinds = self.kinds.read().await.clone();
         for noted in all {
             if self.dry_run {
-                let index = self.plan.objects.binary_search_by(|o| o.name.cmp(&noted.owner));
-                if let Some(done) = index.ok().and_then(|index| done.get_mut(&index)) {
+                let index = self.plan.index_of(&noted.owner);
+                if let Some(done) = index.and_then(|index| done.get_mut(&index)) {
                     done.prediction.steps.push("its interrupted recreation is finished".to_owned());
                     done.lacks.push(noted.describe_completion());
                 }
@@ -236,9 +236,9 @@ impl PlanExecutor<'_> {
             if uid != noted.note.uid {
                 let mut left = self.delete_orphans(&noted, &kinds).await;
                 left = self.reattach_dependents(&noted.owner, &noted.owned(&kinds)).await.or(left);
-                let index = self.plan.objects.binary_search_by(|o| o.name.cmp(&noted.owner));
+                let index = self.plan.index_of(&noted.owner);
                 if let Some(left) = left {
-                    if let Some(done) = index.ok().and_then(|index| done.get_mut(&index)) {
+                    if let Some(done) = index.and_then(|index| done.get_mut(&index)) {
                         done.lacks.push(left);
                     }
                     continue;
@@ -250,7 +250,7 @@ impl PlanExecutor<'_> {
 
     /// Returns the planned object if it will match the backup after the restore.
     fn restored(&self, name: &ObjectName) -> Option<&PlannedObject> {
-        let index = self.plan.objects.binary_search_by(|object| object.name.cmp(name)).ok()?;
+        let index = self.plan.index_of(name)?;
         let object = &self.plan.objects[index];
         (object.action.writes() || object.action == RestoreAction::Unchanged).then_some(object)
     }

@@ -162,8 +162,8 @@ impl<'a> PlanExecutor<'a> {
             failures.extend(self.patch_statuses("resumed", inverse).await);
         }
         for (cause, note) in failures {
-            let index = self.plan.objects.binary_search_by(|object| object.name.cmp(cause));
-            if let Some(result) = index.ok().and_then(|index| done.get_mut(&index)) {
+            let index = self.plan.index_of(cause);
+            if let Some(result) = index.and_then(|index| done.get_mut(&index)) {
                 result.lacks.push(note);
             }
         }

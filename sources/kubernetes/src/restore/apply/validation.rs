@@ -185,8 +185,7 @@ impl KubePlan {
     /// A validated plan must list that write, unless the restore itself replaces the owner.
     pub(crate) fn may_relink(&self, object: &PlannedObject) -> bool {
         let is_written = |name: &ObjectName| {
-            let index = self.objects.binary_search_by(|object| object.name.cmp(name));
-            index.is_ok_and(|index| self.objects[index].action.writes())
+            self.index_of(name).is_some_and(|index| self.objects[index].action.writes())
         };
         let listed = self.validation.refined.get(&object.name);
         !self.validation.is_done

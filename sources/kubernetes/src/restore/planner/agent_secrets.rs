@@ -118,7 +118,7 @@ impl KubePlan {
     /// Returns the index of the cluster key's Secret, if the plan creates it.
     pub(crate) fn key_secret_index(&self) -> Option<usize> {
         let name = self.key_secret.as_ref()?;
-        let index = self.objects.binary_search_by(|object| object.name.cmp(name)).ok()?;
+        let index = self.index_of(name)?;
         (self.objects[index].action == RestoreAction::Create).then_some(index)
     }
 

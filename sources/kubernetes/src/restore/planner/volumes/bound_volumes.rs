@@ -81,14 +81,14 @@ pub(crate) async fn skip_unclaimed(
     });
     // Check the PVCs that were not selected.
     let mut unread = HashMap::new();
-    for (item_place, item) in backup.manifest().items.iter().enumerate() {
+    for (item_index, item) in backup.manifest().items.iter().enumerate() {
         let of_source = options.choice.matches_source(item);
         if claims.is_empty() || !of_source {
             continue;
         }
         let Some(name) = ObjectName::parse(&item.key.path) else { continue };
         if let Some(index) = claims.get(&decide::mapped(&name, &options.namespaces)) {
-            unread.insert(item_place, (name, *index));
+            unread.insert(item_index, (name, *index));
         }
     }
     let indexes: Vec<usize> = unread.keys().copied().collect();
