@@ -12,6 +12,16 @@ pub(crate) fn stdout_closed() -> Error {
     Error::cancelled("standard output was closed")
 }
 
+/// Labels each alternative of an advice.
+pub(crate) fn help_lines(advice: &str) -> String {
+    let label = |line: &str| if line.starts_with(' ') { "" } else { "  help: " };
+    advice
+        .lines()
+        .filter(|line| !line.is_empty())
+        .map(|line| format!("{}{line}\n", label(line)))
+        .collect()
+}
+
 /// Presents an [`Error`] on the command line.
 pub trait ErrorExt {
     /// Returns the process exit code.
@@ -40,6 +50,8 @@ impl ErrorExt for Error {
             Format::Table | Format::Wide | Format::Html => match remedy {
                 // A full help page is printed without the `help:` label.
                 Some(remedy) if remedy.starts_with('\n') => format!("{first}{remedy}"),
+                // Advice has one alternative on each line, and its commands are indented.
+                Some(remedy) if !self.reasons().is_empty() => first + &help_lines(remedy),
                 Some(remedy) => format!("{first}  help: {remedy}\n"),
                 None => first,
             },
@@ -48,6 +60,10 @@ impl ErrorExt for Error {
                 let mut error = json!({ "code": code.as_str(), "message": message });
                 if let Some(remedy) = remedy {
                     error["remedy"] = remedy.trim().into();
+                }
+                if !self.reasons().is_empty() {
+                    error["reasons"] =
+                        self.reasons().iter().map(|reason| reason.as_str()).collect();
                 }
                 if let Some(writes) = self.writes() {
                     error["writes"] = json!(writes);

@@ -34,13 +34,19 @@ pub fn run(mut cli: Cli, context: &Context) -> LocalBoxFuture<'_, Result<()>> {
     Box::pin(output::WIDE_OUTPUT.scope(is_wide, async move {
         client::restore::remove_expired_journals(&context.session);
         let given_args = std::mem::take(&mut cli.given_args);
+        let command = client::restore::CommandLine::new(std::mem::take(&mut cli.words));
         let context = &with_bucket_time(context, &given_args)?;
         let dispatched = match with_identities(context, &given_args) {
             Ok(context) => dispatch(cli, &context).await,
             Err(error) => Err(error),
         };
         let done = match dispatched {
-            Err(error) => Err(args::error_hints::refine_error(error, &given_args, context).await),
+            Err(error) => Err(args::error_hints::refine_error(
+                error.for_reader(&command),
+                &given_args,
+                context,
+            )
+            .await),
             done => done,
         };
         let release = terminal::observer::release_leases(context.session.read_leases());

@@ -6,12 +6,14 @@ use std::{fmt, io};
 
 use backup::export::ExportError;
 use backup::opened::BackupReadError;
-use backup::restore::{RestoreError, RestoreWrites};
+use backup::restore::{Advice, AdviceReader, Failure, FailureReason, RestoreError, RestoreWrites};
 use backup::store::StoreError;
 use backup::text::escape;
 use proto::{ApiError, cli_flags, detail, input_file};
 use proto_types::Code;
 use source_neuvector::FileError;
+
+use crate::restore::CommandLine;
 
 /// The result of a client operation.
 pub type Result<T> = std::result::Result<T, Error>;
@@ -34,6 +36,14 @@ pub struct Error {
     suggests_scrub: bool,
     cancelled: bool,
     writes: Option<Box<RestoreWrites>>,
+    advice: Option<Box<WordedAdvice>>,
+}
+
+#[derive(Debug, Clone)]
+struct WordedAdvice {
+    advice: Advice,
+    /// The length of its text at the start of the remedy, until it is worded for a particular reader.
+    default_length: Option<usize>,
 }
 
 impl Error {
@@ -48,7 +58,14 @@ impl Error {
     }
 
     fn with_inner(inner: ApiError) -> Self {
-        Self { inner, remedy: None, suggests_scrub: false, cancelled: false, writes: None }
+        Self {
+            inner,
+            remedy: None,
+            suggests_scrub: false,
+            cancelled: false,
+            writes: None,
+            advice: None,
+        }
     }
 
     /// Converts another crate's error, keeping the details of the API error that caused it.
@@ -86,7 +103,44 @@ impl Error {
     #[must_use]
     pub fn with_remedy(mut self, remedy: impl Into<String>) -> Self {
         (self.remedy, self.suggests_scrub) = (Some(remedy.into()), false);
+        self.advice.iter_mut().for_each(|advice| advice.default_length = None);
         self
+    }
+
+    /// Gives the error its reasons, and replaces the remedy with the one that follows from them.
+    #[must_use]
+    pub fn with_advice(self, advice: impl Into<Advice>) -> Self {
+        let advice = advice.into();
+        let text = advice.render(&CommandLine::default());
+        let advice = Some(Box::new(WordedAdvice { advice, default_length: Some(text.len()) }));
+        Self { advice, ..self.with_remedy(text) }
+    }
+
+    /// Makes the error one after which the same command continues, once the cause has passed or the
+    /// user has taken the step in its remedy.
+    pub(crate) fn resumable(self) -> Self {
+        if self.advice.is_some() {
+            return self;
+        }
+        let failure =
+            Failure { reason: FailureReason::of_code(self.code()), step: self.remedy.clone() };
+        self.with_advice(failure)
+    }
+
+    /// Words the advice for a reader. Only the first call has an effect.
+    #[must_use]
+    pub fn for_reader(mut self, reader: &dyn AdviceReader) -> Self {
+        if let (Some(worded), Some(remedy)) = (&mut self.advice, &mut self.remedy)
+            && let Some(length) = worded.default_length.take()
+        {
+            remedy.replace_range(..length, &worded.advice.render(reader));
+        }
+        self
+    }
+
+    /// Returns why a restore, an undo or a recovery failed. It is empty if the code says it all.
+    pub fn reasons(&self) -> Vec<FailureReason> {
+        self.advice.as_ref().map(|worded| worded.advice.reasons()).unwrap_or_default()
     }
 
     pub(crate) fn with_detail(self, key: &'static str, value: &str) -> Self {
@@ -114,6 +168,8 @@ impl Error {
     pub fn and_remedy(mut self, more: &str) -> Self {
         let first = self.remedy.take().or_else(|| default_remedy(self.code()).map(str::to_owned));
         self.remedy = Some(match first {
+            // Advice can end with a command.
+            Some(first) if self.advice.is_some() => format!("{first}\n{more}"),
             Some(first) => format!("{first}; {more}"),
             None => more.to_owned(),
         });
@@ -360,6 +416,9 @@ impl From<FileError> for Error {
 impl From<RestoreError> for Error {
     fn from(error: RestoreError) -> Self {
         let converted = Self::from_chain(error.code(), &error, error.api_error()).found_in_fleet();
+        if let Some(advice) = error.advice() {
+            return converted.with_advice(advice);
+        }
         match (error.remedy(), converted.code()) {
             (Some(remedy), _) => converted.with_remedy(remedy),
             (None, Code::NoSpace) => {
@@ -455,7 +514,7 @@ mod tests {
         let example = "--diff".to_owned();
         let error = Error::from(RestoreError::Conflicts { count: 1, example, is_fixed: false });
         assert!(error.message().ends_with("for example --diff; nothing was changed"), "{error}");
-        assert!(error.cli_message().contains("pass --on-conflict skip"));
+        assert!(error.cli_remedy().is_some_and(|it| it.ends_with("pass --on-conflict overwrite")));
         let example = "a (differs; to replace it, pass --force)".to_owned();
         let error = Error::from(RestoreError::Conflicts { count: 1, example, is_fixed: false });
         assert!(error.message().ends_with("a (differs); nothing was changed"), "{error}");

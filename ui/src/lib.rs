@@ -5,6 +5,7 @@
 //! `pages` has a template of the same name in `templates/`.
 
 mod activity;
+mod advice;
 mod background_cache;
 mod code_view;
 mod connection;

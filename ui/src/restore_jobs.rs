@@ -361,7 +361,8 @@ async fn run_undo_stage(
         restore::summarize_undo(&session, key, undo.request.clone(), preview, key_args).await
     });
     // After a crash, the state of the target is unknown.
-    let crashed = |error| UndoSummary { targets: Vec::new(), changed: true, error: Some(error) };
+    let crashed =
+        |error| UndoSummary { changed: true, error: Some(error), ..UndoSummary::default() };
     let summary = workflow.await.unwrap_or_else(crashed);
     stage.summary.get_or_init(|| summary);
 }

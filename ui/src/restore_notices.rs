@@ -1,14 +1,10 @@
-//! Adapts the warnings and notes of a restore, which were written for the CLI, to a page that has
-//! buttons for the flags and commands that they suggest.
+//! Collects the warnings and notes of a restore, and the decisions for which its page has buttons.
 
 use backup::restore::SafetyCopy;
 use client::Error;
-use client::restore::RestoreSummary;
+use client::restore::{FailureReason, RecommendedBackup, RestoreSummary};
 
 use crate::activity::ActivitySnapshot;
-
-/// The end of the message about Secrets that were not written to YAML files.
-const SECRETS_OMITTED: &str = "only with --include-secrets";
 
 /// The messages of a preview or a restore.
 #[derive(Default)]
@@ -23,39 +19,23 @@ pub(crate) struct RestoreNotices {
     pub(crate) omits_secrets: bool,
 }
 
-/// A backup from before a loss or a deletion.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct RecommendedBackup {
-    pub(crate) id: String,
-    pub(crate) committed: String,
-}
-
 impl RestoreNotices {
     pub(crate) fn new(
         summary: &RestoreSummary,
         activity: &ActivitySnapshot,
         cluster: &str,
     ) -> Self {
-        let error = summary.error.as_ref();
-        let advice = error.and_then(Error::cli_remedy).and_then(|it| split_recommendation(it).1);
-        let mut notices = Self {
-            messages: Vec::new(),
+        let messages = distinct_messages(summary, activity).into_iter();
+        let pin = summary.trust.as_ref().filter(|trust| trust.needs_pin()).map(|_| {
+    ("neutral", format!("to pin the cluster's signing key on this machine, run `strongroom cluster pin {cluster}`"))
+ });
+        Self {
+            messages: messages.map(|(tone, text)| (tone, text.to_owned())).chain(pin).collect(),
             others: Vec::new(),
-            recommended: advice.into_iter().collect(),
-            omits_secrets: error.is_some_and(selects_only_secrets),
-        };
-        for (tone, message) in distinct_messages(summary, activity) {
-            let (text, advice) = split_recommendation(message);
-            if let Some(backup) = advice.filter(|it| !notices.recommended.contains(it)) {
-                notices.recommended.push(backup);
-            }
-            if text.contains(SECRETS_OMITTED) {
-                notices.omits_secrets = true;
-            } else if !text.is_empty() {
-                notices.messages.push((tone, with_pin_command(text, cluster)));
-            }
+            recommended: summary.recommended.clone(),
+            omits_secrets: summary.error.as_ref().is_some_and(selects_only_secrets)
+                || summary.targets.iter().any(|target| target.omitted_secrets > 0),
         }
-        notices
     }
 
     /// Adds the notes of a result, and moves to `others` the messages that need no action or that
@@ -67,8 +47,10 @@ impl RestoreNotices {
         self.others.extend(self.messages.extract_if(.., is_known).map(|(_, text)| text));
         for report in result.targets.iter().flat_map(|target| &target.report) {
             self.messages.extend(report.notes.iter().map(|note| ("neutral", note.clone())));
-            let remarks = report.remarks.iter();
-            self.others.extend(remarks.map(|it| it.replace(" To check it, pass --wait.", "")));
+            self.others.extend(
+                report.is_readiness_unchecked.then(|| "Readiness was not checked.".to_owned()),
+            );
+            self.others.extend_from_slice(&report.remarks);
             self.others.extend(report.kept.iter().map(|copy| match copy {
                 SafetyCopy::Backup(id) => format!("The overwritten data is saved in backup {id}."),
                 SafetyCopy::File(path) => {
@@ -81,34 +63,7 @@ impl RestoreNotices {
 
 /// Returns whether a restore to YAML files failed because it leaves out Secrets.
 pub(crate) fn selects_only_secrets(error: &Error) -> bool {
-    error.cli_message().contains(SECRETS_OMITTED)
-}
-
-/// Separates a message from the command at its end that repeats the restore with another backup.
-/// A command that also needs other flags stays in the message.
-pub(crate) fn split_recommendation(message: &str) -> (&str, Option<RecommendedBackup>) {
-    let parse = || {
-        let (text, _) = message.split_once(", run: strongroom restore ")?;
-        let (text, backup) = text.rsplit_once("to restore from ")?;
-        let (id, committed) = backup.split_once(", committed ")?;
-        let backup = RecommendedBackup { id: id.to_owned(), committed: committed.to_owned() };
-        (!committed.contains(',')).then(|| (text.trim_end_matches([';', ' ']), Some(backup)))
-    };
-    parse().unwrap_or((message, None))
-}
-
-/// Replaces the fingerprint of a signing key that is not pinned with the way to pin it.
-fn with_pin_command(message: &str, cluster: &str) -> String {
-    let parts = message
-        .split_once("(signing key ")
-        .and_then(|(start, rest)| Some((start, rest.split_once(" is not pinned)")?.1)));
-    match parts {
-        Some((start, end)) => format!(
-            "{start}(the signing key is not pinned on this machine; to pin it, run \
-             `strongroom cluster pin {cluster}`){end}"
-        ),
-        None => message.to_owned(),
-    }
+    error.reasons() == [FailureReason::SecretsOmitted]
 }
 
 /// Returns the warnings and notes of a stage, without those that another one repeats or continues.
@@ -117,7 +72,8 @@ fn distinct_messages<'a>(
     activity: &'a ActivitySnapshot,
 ) -> Vec<(&'static str, &'a str)> {
     // The page names the backup and its time.
-    let notes = activity.notes.iter().filter(|note| !note.starts_with("using an older backup"));
+    let older = summary.trust.as_ref().and_then(|trust| trust.older_backup_note());
+    let notes = activity.notes.iter().filter(|note| Some(*note) != older.as_ref());
     let notes = notes.map(|note| ("neutral", note.as_str()));
     let warnings = summary.warnings.iter().chain(&activity.warnings);
     let covers = |long: &str, short: &str| {
@@ -149,18 +105,5 @@ mod tests {
         let summary = RestoreSummary { warnings, ..RestoreSummary::default() };
         let expected = [("warn", "a source failed"), ("neutral", both)];
         assert_eq!(distinct_messages(&summary, &activity.snapshot()), expected);
-    }
-
-    #[test]
-    fn only_commands_without_extra_flags_become_buttons() {
-        let start = "data was lost; to restore from a@5, committed 10:49";
-        let plain = format!("{start}, run: strongroom restore a@5 --include-secrets");
-        let excluding = format!("{start}, without 1 object, run: strongroom restore a@5");
-        let warnings = vec![plain, excluding.clone()];
-        let summary = RestoreSummary { warnings, ..RestoreSummary::default() };
-        let notices = RestoreNotices::new(&summary, &ActivitySnapshot::default(), "a");
-        assert_eq!(notices.messages, [("warn", "data was lost".to_owned()), ("warn", excluding)]);
-        let backup = RecommendedBackup { id: "a@5".to_owned(), committed: "10:49".to_owned() };
-        assert_eq!((notices.recommended, notices.omits_secrets), (vec![backup], false));
     }
 }

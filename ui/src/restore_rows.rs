@@ -105,7 +105,7 @@ fn target_rows(target: &TargetSummary, is_confirmed: bool) -> Vec<ItemRow<'_>> {
     let mut rows = rows(target);
     for extra in &target.extras {
         if !extra.is_deleted {
-            let reason = match extra.reason.ends_with(" --prune") {
+            let reason = match extra.is_prunable {
                 true => {
                     "to delete it, choose Change options, name its namespace, and allow deletions"
                 }

@@ -13,7 +13,6 @@ use client::{Error, datetime};
 use proto_types::{ByteCount, Code, LogTime};
 
 use crate::prose::{ProseSpan, spans};
-use crate::restore_notices::split_recommendation;
 
 /// Escapes every value in a template. In addition to markup, it escapes control characters and
 /// changes of text direction, with which one name could imitate another.
@@ -111,13 +110,16 @@ pub(crate) fn diff_class(line: &str) -> &'static str {
 }
 
 /// Returns the next step for an error, unless that is the CLI's generic advice to read `--help`.
-/// The page of a restore shows a recommended backup as a button instead.
 pub(crate) fn remedy(error: &Error) -> Option<String> {
     let is_generic = |remedy: &&str| {
         error.code() == Code::InvalidArgument && *remedy == RestoreError::GENERIC_REMEDY
     };
-    let remedy = split_recommendation(error.cli_remedy().filter(|it| !is_generic(it))?).0;
-    (!remedy.is_empty()).then(|| capitalized(remedy))
+    error.cli_remedy().filter(|it| !is_generic(it)).map(sentences).filter(|it| !it.is_empty())
+}
+
+/// Joins the lines of an advice into a paragraph.
+pub(crate) fn sentences(advice: &str) -> String {
+    Vec::from_iter(advice.lines().filter(|line| !line.is_empty()).map(capitalized)).join(". ")
 }
 
 /// Like [`remedy`], with links to pages and runbooks.

@@ -8,6 +8,7 @@ use proto_types::Code;
 
 use super::plan::ConflictPolicy;
 use super::report::SafetyCopy;
+use super::{Advice, Failure, FailureReason};
 use crate::encrypt::EncryptError;
 use crate::export::ExportError;
 use crate::opened::BackupReadError;
@@ -41,8 +42,7 @@ pub enum RestoreError {
     /// The plan has conflicts.
     #[error(
         "the target already has a different version of {}, for example {example}; nothing was \
-         changed. {}",
-        proto_types::count(*count, "item"), advice(*is_fixed)
+         changed", proto_types::count(*count, "item")
     )]
     Conflicts {
         /// Number of conflicts.
@@ -108,17 +108,16 @@ fn unchanged(error: ApiError) -> ApiError {
     error.with_metadata(detail::UNCHANGED, true)
 }
 
-const fn advice(is_fixed: bool) -> &'static str {
-    match is_fixed {
-        true => {
-            "A restore never replaces such an item: move it away, choose another directory, or pass \
-             --on-conflict skip"
-        }
-        false => {
-            "Review the differences with --diff, then choose another target or pass --on-conflict skip, \
-             overwrite or recreate (Kubernetes only)"
-        }
-    }
+/// The step for an existing item that no conflict policy replaces.
+pub(super) const MOVE_AWAY: &str =
+    "move the existing item away, because a restore never replaces it";
+
+/// The source of a target's error that has a reason.
+#[derive(Debug, thiserror::Error)]
+#[error("{error}")]
+struct ReasonedError {
+    error: ApiError,
+    failure: Failure,
 }
 
 /// Lists the first few paths.
@@ -146,7 +145,7 @@ fn describe_progress(kept: &[SafetyCopy], equal: &[String]) -> String {
 
 impl RestoreError {
     /// The remedy of a target's error for which no specific fix is known.
-    pub const GENERIC_REMEDY: &str = "fix the reported problem and retry; `strongroom restore \
+    pub const GENERIC_REMEDY: &str = "fix the reported problem first; `strongroom restore \
                                       --help` lists the flags for each target";
 
     /// Returns the stable error code.
@@ -179,6 +178,31 @@ impl RestoreError {
         self.with_details(unchanged)
     }
 
+    /// Gives a target's error its reason. Call it last.
+    #[must_use]
+    pub fn because(self, failure: impl Into<Failure>) -> Self {
+        let Self::Target { code, source, .. } = self else { return self };
+        let error = ApiError::new(code, source.to_string()).caused_by(&*source);
+        let source = Box::new(ReasonedError { error, failure: failure.into() });
+        Self::Target { code, remedy: None, source }
+    }
+
+    /// Returns the advice for the error's reason, if it has one besides its code.
+    pub fn advice(&self) -> Option<Advice> {
+        Some(match self {
+            Self::Conflicts { is_fixed: true, .. } => {
+                FailureReason::Blocked.with_step(MOVE_AWAY).into()
+            }
+            Self::Conflicts { .. } => FailureReason::Conflict.into(),
+            Self::DataLoss { .. } => FailureReason::DataLoss.into(),
+            Self::Target { source, .. } => {
+                source.downcast_ref::<ReasonedError>()?.failure.clone().into()
+            }
+            Self::Unfinished { source, .. } => source.advice()?,
+            _ => return None,
+        })
+    }
+
     fn with_details(self, add: impl FnOnce(ApiError) -> ApiError) -> Self {
         let Self::Target { code, remedy, source } = self else { return self };
         let error = ApiError::new(code, source.to_string()).caused_by(&*source);
@@ -197,16 +221,18 @@ impl RestoreError {
         match self {
             Self::Backup(BackupReadError::Store(error)) => error.api_error(),
             Self::UnknownPolicy { .. } => Some(unchanged(error).with_flags()),
-            Self::Conflicts { example, is_fixed, .. } => {
+            Self::Conflicts { example, .. } => {
                 let reason = example.strip_suffix(')').and_then(|it| it.split_once(" ("));
-                let error = error.with_flags_in(reason.map_or("", |(_, reason)| reason));
-                Some(unchanged(error).with_flags_in(&format!(". {}", advice(*is_fixed))))
+                Some(unchanged(error.with_flags_in(reason.map_or("", |(_, reason)| reason))))
             }
             Self::DataLoss { .. }
             | Self::ChangedSinceReview(_)
             | Self::SafetyEncrypt(_)
             | Self::SafetyWrite(_) => Some(unchanged(error)),
-            Self::Target { source, .. } => source.downcast_ref::<ApiError>().cloned(),
+            Self::Target { source, .. } => {
+                let reasoned = source.downcast_ref::<ReasonedError>().map(|it| &it.error);
+                reasoned.or_else(|| source.downcast_ref()).cloned()
+            }
             Self::Unfinished { source, .. } => source.api_error(),
             _ => None,
         }
@@ -221,10 +247,7 @@ impl RestoreError {
             Self::NothingMatches => {
                 Some("list the backup's contents with `strongroom backup show BACKUP --kek FILE`")
             }
-            Self::DataLoss { .. } => Some(
-                "to keep the data, leave those items out with --exclude, or keep their current \
-                 values with --transform; to accept the loss, pass --allow-data-loss",
-            ),
+
             Self::ChangedSinceReview(_) => {
                 Some("preview the restore again, and review the new plan")
             }

@@ -7,14 +7,17 @@
 //! This module is independent of the target kinds. Each is implemented next to its source, as in
 //! `sources/directory/src/restore` and `sources/kubernetes/src/restore`.
 
+mod advice;
 mod agent_release;
 mod collapse;
 pub mod contents;
 mod counts;
 mod error;
+mod failure;
 mod item_selection;
 mod journal;
 mod plan;
+mod plan_advice;
 mod report;
 mod review;
 mod run;
@@ -34,17 +37,20 @@ use std::collections::BTreeSet;
 use crate::opened::OpenedBackup;
 use crate::progress::{Phase, ProgressEvent};
 
+pub use advice::{Advice, AdviceReader, Omission, Operation, RequestChange};
 pub use agent_release::{AgentInstaller, AgentRelease, AgentTarget, MissingAgent};
 pub use collapse::collapse_skipped;
 pub use contents::{contents, read_pieces};
 pub use counts::count_outcomes;
 pub use error::RestoreError;
+pub use failure::{Failure, FailureReason};
 pub use item_selection::{RestoreFilter, RestoreItemSelection, qualified_path};
 pub use journal::{JournalRecord, RestoreJournal};
 pub use plan::{
     ConflictPolicy, DATA_LOSS, DanglingLink, ExtraItem, ItemDifference, OmissionReason, PlanTotals,
     PlannedItemView, RestoreAction,
 };
+pub use plan_advice::excludable_paths;
 pub use report::{
     ItemOutcome, ItemReadiness, ItemReport, ReadinessReport, SafetyCopy, TargetReport,
 };

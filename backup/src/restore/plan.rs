@@ -116,6 +116,9 @@ pub struct ExtraItem {
     pub is_deleted: bool,
     /// Human-readable reason why the item is deleted or kept.
     pub reason: String,
+    /// Whether the item is kept only because pruning was not requested.
+    #[serde(skip)]
+    pub is_prunable: bool,
 }
 
 /// Item counts per action in a restore plan.

@@ -6,6 +6,8 @@ use proto_types::Code;
 use serde::Serialize;
 use serde_json::{Map, Value};
 
+use super::{Failure, FailureReason};
+
 /// The result of restoring one item.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
@@ -42,9 +44,37 @@ pub struct ItemReport {
     /// The reason for the outcome, or a necessary deviation from the backup.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub note: String,
+    /// The reason for a bad outcome. A conflict in a preview has none.
+    #[serde(rename = "reason", skip_serializing_if = "Option::is_none")]
+    pub failure: Option<Failure>,
     /// See [`super::PlannedItemView::wave`].
     #[serde(skip)]
     pub wave: usize,
+}
+
+impl ItemReport {
+    /// Creates a report. A bad outcome gets the reason that assumes the least about its cause.
+    pub fn new(path: impl Into<String>, outcome: ItemOutcome, note: impl Into<String>) -> Self {
+        let reason = match outcome {
+            ItemOutcome::Failed => Some(FailureReason::Blocked),
+            ItemOutcome::NotEqual => Some(FailureReason::Overridden),
+            ItemOutcome::NotCompared => Some(FailureReason::Unverified),
+            _ => None,
+        };
+        Self {
+            path: path.into(),
+            outcome,
+            note: note.into(),
+            failure: reason.map(Into::into),
+            wave: 0,
+        }
+    }
+
+    /// Sets the reason for a bad outcome.
+    #[must_use]
+    pub fn because(self, failure: impl Into<Failure>) -> Self {
+        Self { failure: Some(failure.into()), ..self }
+    }
 }
 
 /// The location of the saved copy of overwritten data (invariant P1).
@@ -74,9 +104,11 @@ pub struct TargetReport {
     pub notes: Vec<String>,
     /// Other notes, which are shown on request.
     pub remarks: Vec<String>,
+    /// Whether the items could have been checked for readiness, but that was not requested.
+    pub is_readiness_unchecked: bool,
     /// A sentence about the restored items whose data is not in the backup, such as volumes.
     pub missing_data: Option<String>,
-    /// Additional troubleshooting advice.
+    /// Further troubleshooting hints, in addition to the remedies for the items' failures.
     pub advice: Vec<String>,
     /// The result of waiting for the restored items, if that was requested.
     pub readiness: Option<ReadinessReport>,

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use super::{
-    ConflictPolicy, ItemOutcome, ItemReport, JournalRecord, RestoreAction, RestoreError,
-    RestoreItemSelection, RestoreOptions, RestoreRun, RestoreStep, RestoreTarget, RestoreUndo,
-    SafetyCopy, TargetRestore, TargetUndo, UndoAction, UndoInputs, UndoItem, UndoItemState,
-    UndoOutcome,
+    ConflictPolicy, FailureReason, ItemOutcome, ItemReport, JournalRecord, RestoreAction,
+    RestoreError, RestoreItemSelection, RestoreOptions, RestoreRun, RestoreStep, RestoreTarget,
+    RestoreUndo, SafetyCopy, TargetRestore, TargetUndo, UndoAction, UndoInputs, UndoItem,
+    UndoItemState, UndoOutcome,
 };
 use crate::opened::OpenedBackup;
 use crate::patterns::Patterns;
@@ -114,9 +114,12 @@ impl<'p> ServerUndo<'p> {
             let mut item = UndoItem::decide(path.clone(), existed, state, inputs.on_conflict);
             match existed {
                 _ if is_previous => {}
-                true if previous.is_none() => item.keep("the safety file does not have it"),
+                true if previous.is_none() => {
+                    item.remain(FailureReason::Unrestorable, "the safety file does not have it")
+                }
                 false if written.deletion(path).is_none() => {
-                    item.keep("the restore created it, and undo cannot delete such an item");
+                    let reason = "the restore created it, and undo cannot delete such an item";
+                    item.remain(FailureReason::NotDeleted, reason);
                 }
                 _ => {}
             }
@@ -165,8 +168,7 @@ impl TargetUndo for ServerUndo<'_> {
                 if let Some(deletion) = self.written.as_ref().and_then(|it| it.deletion(&item.path))
                     && let Err(note) = deletion.await
                 {
-                    let (path, failed) = (item.path.clone(), ItemOutcome::Failed);
-                    outcome.failed.push(ItemReport { path, outcome: failed, note, wave: 0 });
+                    outcome.failed.push(ItemReport::new(&item.path, ItemOutcome::Failed, note));
                 }
             }
             Ok(outcome)

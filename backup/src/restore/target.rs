@@ -101,6 +101,22 @@ pub trait TargetRestore {
             .map(|item| (String::from_utf8_lossy(item.path).into_owned(), item.path.to_vec()))
             .collect()
     }
+    /// Returns whether the plan replaces the target as a whole, so that leaving out an item would make
+    /// it another kind of restore.
+    fn is_indivisible(&self) -> bool {
+        false
+    }
+
+    /// Returns whether an undo could reverse any of the planned writes.
+    fn is_reversible(&self) -> bool {
+        true
+    }
+
+    /// Returns the number of selected Secrets that are left out, because they would not be encrypted.
+    fn omitted_secrets(&self) -> u64 {
+        0
+    }
+
     /// Returns the existing items that are not in the backup, sorted by name.
     fn extras(&self) -> Vec<ExtraItem> {
         Vec::new()

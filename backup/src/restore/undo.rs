@@ -7,8 +7,8 @@ use std::sync::Arc;
 use serde::Serialize;
 
 use super::{
-    ConflictPolicy, CreatedIds, ItemReport, RestoreAction, RestoreError, RestorePlan, RestoreRun,
-    RestoreStep, TargetRestore,
+    ConflictPolicy, CreatedIds, Failure, FailureReason, ItemReport, RestoreAction, RestoreError,
+    RestorePlan, RestoreRun, RestoreStep, TargetRestore,
 };
 use crate::opened::OpenedBackup;
 use crate::progress::NoProgress;
@@ -90,7 +90,9 @@ impl<'p> RestoreUndo<'p> {
                     reason.insert_str(0, "this will fail: ");
                 }
                 let view = UndoItem::new(String::from_utf8_lossy(item.path), action, reason);
-                UndoItem { data_loss: item.is_data_loss_conflict(), ..view }
+                let failure =
+                    (item.cause == Some(super::DATA_LOSS)).then(|| FailureReason::DataLoss.into());
+                UndoItem { data_loss: item.is_data_loss_conflict(), failure, ..view }
             });
             let extras = part.extras().into_iter().map(|extra| {
                 let action = if extra.is_deleted { UndoAction::Delete } else { UndoAction::Keep };
@@ -99,6 +101,9 @@ impl<'p> RestoreUndo<'p> {
             for mut item in planned.chain(extras) {
                 if let Some(failure) = validation.failures.get(&item.path) {
                     item.reason += &format!("; this will fail: {failure}");
+                }
+                if matches!(item.action, UndoAction::Keep | UndoAction::Conflict) {
+                    item.failure = item.failure.or_else(|| items.get(&item.path)?.failure.clone());
                 }
                 items.insert(item.path.clone(), item);
             }
@@ -163,6 +168,9 @@ pub struct UndoItem {
     /// Whether this is a conflict that only `--allow-data-loss` resolves.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub data_loss: bool,
+    /// Why a part of the restore remains, if the item is kept or is a conflict.
+    #[serde(skip)]
+    pub failure: Option<Failure>,
     /// The diff from the current content to the one that is put back, without secret values.
     #[serde(skip)]
     pub lines: Vec<String>,
@@ -186,6 +194,7 @@ impl UndoItem {
             action,
             reason: reason.into(),
             data_loss: false,
+            failure: None,
             lines: Vec::new(),
         }
     }
@@ -212,12 +221,22 @@ impl UndoItem {
                 (change, how)
             }
         };
-        Self::new(path, action, reason)
+        let remains = matches!(action, UndoAction::Conflict | UndoAction::Keep);
+        Self {
+            failure: remains.then(|| FailureReason::Conflict.into()),
+            ..Self::new(path, action, reason)
+        }
     }
 
     /// Leaves the item as it is.
     pub fn keep(&mut self, reason: impl Into<String>) {
-        (self.action, self.reason) = (UndoAction::Keep, reason.into());
+        (self.action, self.reason, self.failure) = (UndoAction::Keep, reason.into(), None);
+    }
+
+    /// Leaves the item as the restore left it.
+    pub fn remain(&mut self, failure: impl Into<Failure>, reason: impl Into<String>) {
+        self.keep(reason);
+        self.failure = Some(failure.into());
     }
 }
 

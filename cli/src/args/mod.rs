@@ -46,6 +46,9 @@ pub struct Cli {
     /// What its options were given, for advice when it fails.
     #[arg(skip)]
     pub(crate) given_args: Vec<ClassifiedArg>,
+    /// The command line without the program name, for the commands that advice recommends.
+    #[arg(skip)]
+    pub(crate) words: Vec<String>,
 }
 
 /// The top-level commands.
@@ -273,6 +276,7 @@ fn try_parse_with(
     let mut cli = Cli::from_arg_matches(&matches)?;
     cli.given_args = arg_kinds::classify_args(command, &matches);
     let words = || arguments.iter().skip(1).map(|arg| arg.to_string_lossy().into_owned()).collect();
+    cli.words = words();
     match &mut cli.command {
         Command::Restore(restore) => restore.words = words(),
         Command::Undo(undo) => undo.words = words(),

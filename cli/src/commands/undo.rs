@@ -2,14 +2,16 @@
 
 use std::path::PathBuf;
 
+use backup::restore::{Advice, AdviceReader, RequestChange};
 use clap::{Args, ValueEnum};
 use client::backup::formats::server_file::ServerFile;
 use client::restore::agent_reinstall::RepeatedArgs;
 use client::restore::{
-    ConflictPolicy, UndoAction, UndoCommand, UndoObserver, UndoOptions, UndoReport, UndoRequest,
+    CommandLine, ConflictPolicy, UndoObserver, UndoOptions, UndoReport, UndoRequest,
     journaled_restores,
 };
 use client::{Error, Result};
+use serde::Serialize;
 
 use super::flags::key_args::KeyArgs;
 use super::restore::undo_access::{ServerAccessArgs, credential_args};
@@ -89,6 +91,11 @@ pub(crate) async fn run(mut arguments: UndoArgs, context: &Context) -> Result<()
         arguments.key.default_to(ServerFile::existing_key_file(&context.session));
     }
     let key = arguments.key.read(context)?;
+    // Another restore may be the last one by the time that the user follows the advice.
+    let id = restore.filter(|_| arguments.id.is_none()).map(|it| it.id.as_str());
+    // An undo prints no command that deletes a claim, even if the user's own could.
+    let words = arguments.words.iter().filter(|word| *word != "--allow-data-loss").cloned();
+    let command = CommandLine::new(words).with(id.as_slice());
     let request = UndoRequest {
         id: arguments.id.clone(),
         is_dry_run: arguments.dry_run,
@@ -100,14 +107,41 @@ pub(crate) async fn run(mut arguments: UndoArgs, context: &Context) -> Result<()
         kubeconfig: arguments.kubeconfig.clone(),
         context: arguments.context.clone(),
     };
-    let printer = UndoPrinter { arguments: &arguments, context };
-    client::restore::undo(&context.session, &key, request, &printer).await.map(drop)
+    let printer = UndoPrinter { arguments: &arguments, context, command };
+    let done = client::restore::undo(&context.session, &key, request, &printer).await;
+    done.map(drop).map_err(|error| error.for_reader(&printer))
 }
 
 /// Prints the plan and the result, and asks for confirmation.
 struct UndoPrinter<'a> {
     arguments: &'a UndoArgs,
     context: &'a Context,
+    command: CommandLine,
+}
+
+/// The JSON output of `undo`.
+#[derive(Serialize)]
+struct UndoOutput<'a> {
+    #[serde(flatten)]
+    report: &'a UndoReport,
+    /// Why parts of the restore remain in place.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    reasons: Vec<&'static str>,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    remedy: String,
+}
+
+impl AdviceReader for UndoPrinter<'_> {
+    fn repeat(&self, change: &RequestChange) -> Option<String> {
+        match change {
+            RequestChange::Omit(_) => {
+                self.command.repeat(&RequestChange::OnConflict(ConflictPolicy::Skip))
+            }
+            RequestChange::AllowDataLoss => Some("add --allow-data-loss".to_owned()),
+            RequestChange::Compare | RequestChange::Transform => None,
+            change => self.command.repeat(change),
+        }
+    }
 }
 
 impl UndoPrinter<'_> {
@@ -149,15 +183,16 @@ impl UndoObserver for UndoPrinter<'_> {
     }
 
     fn finished(&self, report: &UndoReport) -> Result<()> {
-        let mut text = result_lines(report, self.arguments.dry_run);
-        let has_kept = report.is_complete && report.items(UndoAction::Keep).next().is_some();
-        if has_kept && matches!(self.arguments.on_conflict, OnChange::Skip) {
-            let command = UndoCommand::new(&report.restore.id, &self.repeated_args()).command;
-            text += &format!(
-                "to undo the skipped items too, run `{command} --on-conflict overwrite`\n"
-            );
-        }
-        self.context.screen.show(report, |_| text.clone())
+        // An undo that fails has the advice in its error.
+        let advice = if report.is_complete { report.advice() } else { Advice::default() };
+        let reasons = advice.reasons().iter().map(|reason| reason.as_str()).collect();
+        self.context.screen.show(
+            &UndoOutput { report, reasons, remedy: advice.render(self) },
+            |output| {
+                result_lines(report, self.arguments.dry_run)
+                    + &crate::error::help_lines(&output.remedy)
+            },
+        )
     }
 
     fn repeated_args(&self) -> RepeatedArgs {

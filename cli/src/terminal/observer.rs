@@ -6,7 +6,7 @@ use std::io::Write;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
-use client::restore::{UndoCommand, WriteLog};
+use client::restore::{CommandLine, UndoCommand, WriteLog};
 use client::{Observer, ProgressIndicator, ProgressUnit, ReadLeases, Result};
 use indicatif::ProgressBar;
 
@@ -23,11 +23,14 @@ static HAS_HANDLER: Mutex<bool> = Mutex::new(false);
 static INTERRUPT_MESSAGE: OnceLock<&'static str> = OnceLock::new();
 /// The writes of the running restore.
 static RESTORE_WRITES: Mutex<Option<WriteLog>> = Mutex::new(None);
+/// The command that resumes the running restore.
+static RESUME_COMMAND: OnceLock<CommandLine> = OnceLock::new();
 /// The command that undoes the running restore.
 static UNDO_COMMAND: OnceLock<UndoCommand> = OnceLock::new();
 
-/// Makes an interrupt print the items that a restore has changed.
-pub(crate) fn report_writes_on_interrupt(log: &WriteLog) {
+/// Makes an interrupt print the items that a restore has changed, and the command that resumes it.
+pub(crate) fn report_writes_on_interrupt(log: &WriteLog, resume: CommandLine) {
+    RESUME_COMMAND.get_or_init(|| resume);
     *RESTORE_WRITES.lock().unwrap_or_else(PoisonError::into_inner) = Some(log.clone());
 }
 
@@ -80,7 +83,10 @@ async fn clean_up(screen: Screen, leases: ReadLeases) {
     if let Some(message) = INTERRUPT_MESSAGE.get() {
         // Start a new line after the progress bar and the terminal's `^C`.
         screen.note("");
-        screen.note(message);
+        match RESUME_COMMAND.get() {
+            Some(command) => screen.note(&format!("{message}; to resume it, run `{command}`")),
+            None => screen.note(message),
+        }
     }
     release_leases(&leases).await;
     // This must come last, because it can block the threads that other tasks need.

@@ -6,8 +6,8 @@ use backup::restore::{
     TargetReport, TargetRestore, collapse_skipped,
 };
 use backup::text::escape::{self, plain};
-use client::restore::RestoreOutputOptions;
 use client::restore::agent_reinstall::AgentInstallView;
+use client::restore::{RestoreOutputOptions, cli_remarks, cli_warnings};
 use proto_types::ByteCount;
 
 use super::diff::diff_text;
@@ -94,7 +94,9 @@ pub(crate) fn plan_lines(
         text += &list_lines(kept, all);
     }
     text.extend(part.applied_rules().iter().map(|rule| format!("  rule: {}\n", plain(rule))));
-    text.extend(part.warnings().iter().map(|warning| format!("  warning: {}\n", plain(warning))));
+    text.extend(
+        cli_warnings(part).iter().map(|warning| format!("  warning: {}\n", plain(warning))),
+    );
     text
 }
 
@@ -393,8 +395,8 @@ fn report_lines(
         }
     );
     // A count would be no shorter than one remark.
-    let (remarks, is_wide) =
-        (&report.remarks, crate::output::is_wide() || report.remarks.len() == 1);
+    let remarks = cli_remarks(report);
+    let is_wide = crate::output::is_wide() || remarks.len() == 1;
     let notes = report.notes.iter().chain(remarks.iter().filter(|_| is_wide));
     text.extend(notes.map(|note| format!("{note}\n")));
     if !is_wide && !remarks.is_empty() {

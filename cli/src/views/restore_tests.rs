@@ -30,7 +30,7 @@ fn names_in_reports_have_control_characters_escaped() {
 
 #[test]
 fn equal_is_reported_only_for_compared_items() {
-    let item = |outcome| ItemReport { path: "x".to_owned(), outcome, note: String::new(), wave: 0 };
+    let item = |outcome| ItemReport::new("x", outcome, "");
     for (outcome, skipped, terminating, end) in [
         (ItemOutcome::Created, 0, 0, "1 item compared, all equal\n"),
         (ItemOutcome::Created, 2, 0, "1 item compared and equal\n"),
@@ -140,6 +140,7 @@ impl TargetRestore for SingleItemTarget {
 fn json_of_a_restore_keeps_its_form() {
     let outputs = || {
         let item = ItemReport {
+            failure: None,
             path: "x".to_owned(),
             outcome: ItemOutcome::NotEqual,
             note: "content differs".to_owned(),

@@ -67,14 +67,25 @@ impl TrustView {
         }
     }
 
+    /// Returns the note for a backup that is not the newest.
+    pub fn older_backup_note(&self) -> Option<String> {
+        Some(format!(
+            "using an older backup, as requested; the newest known backup is @{}",
+            self.newer_seen?
+        ))
+    }
+
+    /// Returns whether pinning the cluster's signing key would verify the backup's origin.
+    pub fn needs_pin(&self) -> bool {
+        self.origin == "unproven" && !self.signer_replaced && !self.signer.is_empty()
+    }
+
     /// Reports a replaced signing key, a safety file, or a backup that is not the newest.
     pub fn warn_of_problems(&self, observer: &dyn Observer) {
         if self.safety_file {
             observer.note("this is a safety file: it holds the data that a restore overwrote");
-        } else if let Some(newest) = self.newer_seen {
-            observer.note(&format!(
-                "using an older backup, as requested; the newest known backup is @{newest}"
-            ));
+        } else if let Some(note) = self.older_backup_note() {
+            observer.note(&note);
         }
         if !self.withheld.is_empty() {
             observer.warn(&format!(

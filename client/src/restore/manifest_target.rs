@@ -47,16 +47,22 @@ impl RestoreTarget for ManifestTarget {
         request: RestoreOptions,
     ) -> RestoreStep<'a, Box<dyn TargetRestore + 'a>> {
         Box::pin(async move {
-            let ManifestFiles { files: manifests, origins, warnings, terminating, commands } =
-                source_kubernetes::to_manifests(backup, &request.choice, self.include_secrets)
-                    .await?;
+            let ManifestFiles {
+                files: manifests,
+                origins,
+                warnings,
+                omitted_secrets,
+                terminating,
+                commands,
+            } = source_kubernetes::to_manifests(backup, &request.choice, self.include_secrets)
+                .await?;
             let request = RestoreOptions { choice: RestoreItemSelection::default(), ..request };
             let mut files = self
                 .directory
                 .plan_files(self.manifests.get_or_init(|| manifests), &request)
                 .await?;
             (files.warnings, files.skipped_terminating) = (warnings, terminating);
-            files.converted_from = origins;
+            (files.converted_from, files.omitted_secrets) = (origins, omitted_secrets);
             files.next_commands =
                 commands.iter().map(|steps| command_line(&self.directory.to, steps)).collect();
             Ok(Box::new(files) as Box<dyn TargetRestore>)

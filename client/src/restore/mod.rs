@@ -26,7 +26,8 @@ use std::sync::Arc;
 use backup::OpenedBackup;
 use backup::progress::ProgressEvent;
 pub use backup::restore::{
-    ConflictPolicy, RestoreMode, RestoreWrites, UndoAction, UndoItem, WriteLog, WrittenItem,
+    ConflictPolicy, FailureReason, RestoreMode, RestoreWrites, UndoAction, UndoItem, WriteLog,
+    WrittenItem,
 };
 use backup::restore::{
     PlanReview, RestoreError, RestoreOptions, RestoreOutcome, RestorePlan, RestoreRun,
@@ -36,6 +37,7 @@ use proto_types::KeyFingerprint;
 pub use source_kubernetes::{KubeContext, list_contexts};
 
 use self::advice::caveats::PlanCaveats;
+pub use self::advice::command_line::CommandLine;
 pub use self::advice::last_complete::CompleteBackup;
 use self::agent_reinstall::RepeatedArgs;
 pub(crate) use self::audit::RestoreAudit;
@@ -43,9 +45,12 @@ pub use self::manifest_target::ManifestTarget;
 pub use self::report::{
     DifferenceView, DirectoryPlanView, DirectoryReportView, DirectoryView, ExtraView, ItemView,
     ReportView, RestoreOutputOptions, RestoreReport, TargetView, TargetsView, UnequalView,
+    cli_remarks, cli_warnings,
 };
 use self::reviewed::SummaryRecorder;
-pub use self::reviewed::{RestoreSummary, TargetSummary, preview, restore_as_previewed, summarize};
+pub use self::reviewed::{
+    RecommendedBackup, RestoreSummary, TargetSummary, preview, restore_as_previewed, summarize,
+};
 pub use self::selection::before_deletion::{BackupBeforeDeletion, before_deletion};
 use self::selection::held_backups::BackupBeforeLoss;
 pub use self::selection::held_backups::HeldBackup;
@@ -61,6 +66,9 @@ pub use self::undo::{UndoObserver, UndoOptions, UndoReport, UndoRequest, UndoTar
 pub use crate::backup::items::targets::ServerAccess;
 use crate::backup::{BackupKey, BackupLocation, TrustView, require_intact};
 use crate::{Client, Error, ProgressUnit, Result, Session};
+
+/// The key of an error's detail with the path of the item that is closest to an unmatched selection.
+pub const NEAREST_ITEM: &str = "nearest_item";
 
 /// If a confirmation takes longer than this, the targets are inspected again.
 const PLAN_FRESH_MILLIS: u64 = 1000;
@@ -132,6 +140,12 @@ pub trait RestoreObserver {
     /// nothing to restore in the newest backup.
     fn before_deletion_command(&self, id: &str) -> String {
         self.restore_command(id)
+    }
+
+    /// Offers the user to repeat this restore with the backup `id`, which was committed at that local
+    /// time. Returns `false` if it does not, in which case messages have the command for that.
+    fn offer_backup(&self, _id: &str, _committed: &str) -> bool {
+        false
     }
 
     /// Returns the arguments to repeat in the commands that install the agent.
@@ -349,16 +363,18 @@ impl<'a> RestoreContext<'a> {
         journal: &JournalWriter<'_>,
     ) -> Result<RestoreOutcome<'p>> {
         self.observer.writing(log);
-        self.session.set_interrupt_message(
-            "the restore was interrupted; run the same command again to resume",
-        )?;
+        self.session.set_interrupt_message("the restore was interrupted")?;
         audit.record_start(&plan).await;
         let newest = safety_backup::find_or_take(self, opened, &plan).await;
         let (bar, progress) = self.session.byte_progress();
         let run =
             RestoreRun { progress, newest: newest.as_ref(), fence: None, writes: log.clone() };
+        let conflicts = (plan.conflicts() > 0).then(|| plan.conflict_advice());
         let outcome = plan.apply(opened, Some(&self.options.choice), &run, Some(journal)).await;
         bar.finish();
-        Ok(outcome.inspect_err(|_| self.observer.stopped(&log.snapshot()))?)
+        outcome.map_err(|error| {
+            self.observer.stopped(&log.snapshot());
+            conflicts.into_iter().fold(error.into(), Error::with_advice)
+        })
     }
 }

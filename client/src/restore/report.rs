@@ -271,6 +271,23 @@ pub struct UnequalView {
     pub what: String,
 }
 
+/// Returns a target's warnings, including those that name a flag of the CLI.
+pub fn cli_warnings(part: &dyn TargetRestore) -> Vec<String> {
+    let secrets = (part.omitted_secrets() > 0).then(|| {
+        let objects = proto_types::count(part.omitted_secrets(), "object");
+        format!("{objects} omitted: Secrets and keys are written only with --include-secrets")
+    });
+    secrets.into_iter().chain(part.warnings()).collect()
+}
+
+/// Returns a report's remarks, including those that name a flag of the CLI.
+pub fn cli_remarks(report: &TargetReport) -> Vec<String> {
+    let readiness = report
+        .is_readiness_unchecked
+        .then(|| "Readiness was not checked. To check it, pass --wait.".to_owned());
+    readiness.into_iter().chain(report.remarks.clone()).collect()
+}
+
 impl TargetsView {
     /// Builds the view. `has_directory` indicates whether one of the targets is a directory.
     pub fn of(
@@ -337,7 +354,7 @@ impl TargetView {
             to: part.destination(),
             context: part.context().map(str::to_owned),
             totals: PlanTotals::of(part.planned()),
-            warnings: part.warnings(),
+            warnings: cli_warnings(part),
             rules: part.applied_rules(),
             not_validated: validation.unvalidated_reason.clone().filter(|_| options.is_dry_run),
             extras: part
@@ -380,7 +397,7 @@ impl ReportView {
             },
             compared: report.compared,
             bytes_written: report.bytes_written,
-            notes: [&report.notes[..], &report.remarks].concat(),
+            notes: [report.notes.clone(), cli_remarks(report)].concat(),
             details: report.details.clone(),
         }
     }

@@ -4,15 +4,17 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use backup::OpenedBackup;
+use backup::patterns::escaped;
 use backup::restore::{
-    ExtraItem, ItemDifference, PlanReview, PlanTotals, PlanValidation, RestoreMode, RestoreOutcome,
-    RestorePlan, TargetReport, TargetRestore, TargetReview, incomplete_sources,
+    Advice, ExtraItem, ItemDifference, PlanReview, PlanTotals, PlanValidation, RestoreMode,
+    RestoreOutcome, RestorePlan, TargetReport, TargetRestore, TargetReview, excludable_paths,
+    incomplete_sources,
 };
 use source_kubernetes::restore::readiness_summary;
 
 use super::{RestoreContext, RestoreObserver, RestoreReport, RestoreRequest, UndoCommand};
-use crate::backup::items::targets::escaped;
-use crate::backup::{BackupKey, BackupLocation, status_word};
+
+use crate::backup::{BackupKey, BackupLocation, TrustView, status_word};
 use crate::restore::agent_reinstall::{RepeatedArgs, is_key_flag};
 use crate::{Error, Result, Session, shell};
 
@@ -26,6 +28,20 @@ pub struct RestoreSummary {
     pub error: Option<Error>,
     /// Set if the restore changed something and has an undo journal, even if it failed.
     pub undo: Option<UndoCommand>,
+    /// The next steps for the items that a preview expects to fail.
+    pub advice: Advice,
+    /// The checks of the backup's origin and freshness, once it has been opened.
+    pub trust: Option<TrustView>,
+    /// Earlier backups to restore instead, with the same arguments. Only [`summarize`] has them.
+    pub recommended: Vec<RecommendedBackup>,
+}
+
+/// A backup from before a loss or a deletion.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RecommendedBackup {
+    pub id: String,
+    /// The commit time, in the user's time zone.
+    pub committed: String,
 }
 
 /// One target's part of a [`RestoreSummary`].
@@ -49,6 +65,8 @@ pub struct TargetSummary {
     /// For each item that can be left out separately, the exclude pattern that does so. Only a
     /// preview has them.
     pub exclude_patterns: BTreeMap<String, String>,
+    /// See [`TargetRestore::omitted_secrets`].
+    pub omitted_secrets: u64,
     review: TargetReview,
 }
 
@@ -156,10 +174,10 @@ impl SummaryRecorder<'_> {
 }
 
 fn exclude_patterns(part: &dyn TargetRestore) -> BTreeMap<String, String> {
-    let deleted = part.extras().into_iter().filter(|extra| extra.is_deleted);
-    let deleted = deleted.map(|extra| (extra.path.clone(), extra.path.into_bytes()));
-    let items = part.excludable().into_iter().chain(deleted);
-    items.map(|(name, path)| (name, format!("/{}", escaped(&path)))).collect()
+    excludable_paths(part)
+        .into_iter()
+        .map(|(name, path)| (name, format!("/{}", escaped(&path))))
+        .collect()
 }
 
 impl RestoreObserver for SummaryRecorder<'_> {
@@ -182,6 +200,7 @@ impl RestoreObserver for SummaryRecorder<'_> {
                 report: None,
                 validation: validation.clone(),
                 extras: part.extras(),
+                omitted_secrets: part.omitted_secrets(),
                 exclude_patterns: match self.preview {
                     None => exclude_patterns(part),
                     Some(_) => BTreeMap::new(),
@@ -194,12 +213,17 @@ impl RestoreObserver for SummaryRecorder<'_> {
         });
         let warnings = incomplete.chain(notes.iter().cloned());
         let warnings = warnings.chain(plan.parts().flat_map(|part| part.warnings())).collect();
-        self.summary.replace(RestoreSummary { warnings, targets, ..Default::default() });
+        let mut summary = self.summary.borrow_mut();
+        (summary.warnings, summary.targets, summary.trust) =
+            (warnings, targets, Some(TrustView::of(backup)));
         Ok(())
     }
 
     fn finished(&self, _: &RestoreReport, outcome: &RestoreOutcome<'_>) -> Result<()> {
         let mut summary = self.summary.borrow_mut();
+        if self.preview.is_none() {
+            summary.advice = outcome.advice();
+        }
         for (target, output) in summary.targets.iter_mut().zip(&outcome.outputs) {
             target.differences = output.differences.clone().unwrap_or_default();
             target.report.clone_from(&output.report);
@@ -211,6 +235,15 @@ impl RestoreObserver for SummaryRecorder<'_> {
             }
         }
         Ok(())
+    }
+
+    fn offer_backup(&self, id: &str, committed: &str) -> bool {
+        let backup = RecommendedBackup { id: id.to_owned(), committed: committed.to_owned() };
+        let recommended = &mut self.summary.borrow_mut().recommended;
+        if !self.args.is_empty() && !recommended.contains(&backup) {
+            recommended.push(backup);
+        }
+        !self.args.is_empty()
     }
 
     fn selected_loss(&self) -> Option<u64> {

@@ -3,8 +3,8 @@
 
 use backup::diff::RenderedChange;
 use backup::restore::{
-    ConflictPolicy, ItemDifference, ItemOutcome, ItemReport, OmissionReason, PlannedItemView,
-    RestoreAction, RestoreError,
+    ConflictPolicy, FailureReason, ItemDifference, ItemOutcome, ItemReport, OmissionReason,
+    PlannedItemView, RestoreAction, RestoreError,
 };
 use proto_types::Code;
 use vault_format::ArchiveError;
@@ -22,12 +22,51 @@ pub struct ServerPlanEntry {
     pub bytes: u64,
     pub is_companion: bool,
     pub left_out: Option<OmissionReason>,
+    /// The reason for refusing the item, if it is refused.
+    pub refusal: FailureReason,
+}
+
+/// A write that did not succeed.
+pub struct WriteFailure {
+    pub reason: FailureReason,
+    pub note: String,
+}
+
+impl WriteFailure {
+    /// Puts the operation that failed before the cause.
+    #[must_use]
+    pub fn during(self, operation: &str) -> Self {
+        Self { note: format!("{operation}: {}", self.note), ..self }
+    }
+}
+
+impl From<ServerError> for WriteFailure {
+    fn from(error: ServerError) -> Self {
+        Self { reason: FailureReason::of_code(error.code()), note: error.to_string() }
+    }
 }
 
 impl ServerPlanEntry {
     pub fn new(path: &str, kind: &'static str, action: RestoreAction, reason: &str) -> Self {
         let (path, reason, changes) = (path.to_owned(), reason.to_owned(), Vec::new());
-        Self { path, kind, action, reason, changes, bytes: 0, is_companion: false, left_out: None }
+        let refusal = FailureReason::Blocked;
+        Self {
+            path,
+            kind,
+            action,
+            reason,
+            changes,
+            bytes: 0,
+            is_companion: false,
+            left_out: None,
+            refusal,
+        }
+    }
+
+    /// Sets the reason for refusing the item.
+    #[must_use]
+    pub fn because(self, refusal: FailureReason) -> Self {
+        Self { refusal, ..self }
     }
 
     /// Returns the action that `policy` prescribes for a conflict.
@@ -80,13 +119,19 @@ impl ServerPlanEntry {
             RestoreAction::Skip | RestoreAction::Conflict => {
                 self.report_with(ItemOutcome::Skipped, &self.reason)
             }
-            RestoreAction::Refused => self.report_with(ItemOutcome::Failed, &self.reason),
+            RestoreAction::Refused => {
+                self.report_with(ItemOutcome::Failed, &self.reason).because(self.refusal)
+            }
         }
     }
 
     pub fn report_with(&self, outcome: ItemOutcome, note: impl ToString) -> ItemReport {
         let wave = usize::from(!self.is_companion);
-        ItemReport { path: self.path.clone(), outcome, note: note.to_string(), wave }
+        ItemReport { wave, ..ItemReport::new(&self.path, outcome, note.to_string()) }
+    }
+
+    pub fn report_failure(&self, failure: &WriteFailure) -> ItemReport {
+        self.report_with(ItemOutcome::Failed, &failure.note).because(failure.reason)
     }
 }
 
@@ -113,7 +158,9 @@ impl From<SnapshotAttemptError> for RestoreError {
                  for the policies"
             }
             Code::Unavailable => {
-                "check that the server is running at that address and has a leader, then retry"
+                let step = "check that the server is running at that address and has a leader";
+                return refusal(miss.code(), miss, step)
+                    .because(FailureReason::Unavailable.with_step(step));
             }
             Code::NoSpace | Code::LocalIo => {
                 "set TMPDIR to a writable directory with enough space for an encrypted copy of \

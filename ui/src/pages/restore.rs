@@ -44,7 +44,7 @@ const RARE_FIELDS: [&str; 9] = [
     "without-newer-resources",
 ];
 
-const CONFLICT_POLICIES: [(&str, &str); 4] = [
+pub(crate) const CONFLICT_POLICIES: [(&str, &str); 4] = [
     ("fail", "Stop, and change nothing"),
     ("skip", "Keep the existing item"),
     ("overwrite", "Save the existing item, then overwrite it"),
@@ -190,9 +190,9 @@ async fn find_before_deletion(
         before_deletion(&options.session, &cluster, key, &(options.parse_restore)(&args)?).await
     });
     let found = search.await??;
-    let reason = found.reason.split_once(": ").map_or(found.reason.as_str(), |parts| parts.1);
+
     let backup = BackupId::new(&found.cluster, found.sequence).to_string();
-    request.activity.note(&format!("{backup} was chosen because {reason}"));
+    request.activity.note(&format!("{backup} was chosen because {}", found.cause));
     found.warnings.iter().for_each(|warning| request.activity.warn(warning));
     Ok(BackupSelector::Sequence(found.sequence))
 }

@@ -2,13 +2,14 @@
 
 use askama::Template;
 use backup::progress::ReadinessState;
-use backup::restore::TargetReport;
-use client::restore::{RestoreSummary, TargetSummary};
+use backup::restore::{Operation, TargetReport};
+use client::restore::{NEAREST_ITEM, RestoreSummary, TargetSummary};
 use client::{Error, Result, shell};
 use proto_types::Code;
 
 use super::restore;
 use crate::activity::{Activity, ActivitySnapshot};
+use crate::advice::PageUser;
 use crate::layout::{IN_PROGRESS, Reply};
 use crate::params::Pager;
 use crate::request::PageRequest;
@@ -32,6 +33,8 @@ struct RestoreJobPage<'a> {
     previewed: Option<&'a TargetSummary>,
     /// The number of items that the preview expects to fail.
     predicted_failures: u64,
+    /// The next steps for those items.
+    advice: String,
     /// A sentence about the changes that a failed preview or restore made.
     changes_before_failure: String,
     /// The error, unless it is only that items are not ready or that Secrets are left out.
@@ -53,11 +56,7 @@ struct RestoreJobPage<'a> {
 /// Describes the changes that a preview or a restore made before it failed.
 fn changes_before_failure(error: &Error, is_confirmed: bool) -> String {
     match error.writes() {
-        Some(writes) if !writes.is_empty() => format!(
-            "{}, as listed below. Fix the cause and restore again: items that are already equal \
-             are left as they are.",
-            writes.summary()
-        ),
+        Some(writes) if !writes.is_empty() => format!("{}, as listed below.", writes.summary()),
         // A crash loses the log of the writes.
         None if is_confirmed && error.code() == Code::Internal => {
             "The state of the target is unknown. Preview the restore again to see it.".to_owned()
@@ -95,7 +94,7 @@ fn missing_data(target: &TargetSummary, is_confirmed: &bool) -> Option<String> {
 
 /// Explains the error for a backup of files, if the target takes other items.
 fn wrong_target(error: &Error, target: &str) -> Option<Error> {
-    let has_only_files = error.cli_message().ends_with("; the backup contains .");
+    let has_only_files = error.detail(NEAREST_ITEM) == Some(".");
     (has_only_files && target != "to").then(|| {
         Error::new(error.code(), "this backup has files, but no matching items for this target")
             .with_remedy("choose Change options, and then the target Directory")
@@ -112,8 +111,11 @@ pub(crate) async fn show(request: &PageRequest) -> Result<Reply> {
     let predicted_failures: u64 = targets.map(TargetSummary::predicted_failures).sum();
     let error = summary.and_then(|summary| summary.error.as_ref());
     let target = job.choices.form.get("target");
-    let explained = error.and_then(|error| wrong_target(error, target));
-    let failure = explained.as_ref().or(error).filter(|error| {
+    let button = if run.is_some() { "Restore again" } else { "Change options" };
+    let reader = PageUser { operation: Operation::Restore, button };
+    let explained =
+        error.map(|it| wrong_target(it, target).unwrap_or_else(|| it.clone().for_reader(&reader)));
+    let failure = explained.as_ref().filter(|error| {
         error.code() != Code::NotReady && (run.is_some() || !selects_only_secrets(error))
     });
     let writes = failure.and_then(Error::writes);
@@ -151,6 +153,7 @@ pub(crate) async fn show(request: &PageRequest) -> Result<Reply> {
         summary,
         previewed: job.preview.summary.get().and_then(|preview| preview.targets.first()),
         predicted_failures,
+        advice: summary.map(|it| text::sentences(&it.advice.render(&reader))).unwrap_or_default(),
         changes_before_failure: failure
             .map(|it| changes_before_failure(it, run.is_some()))
             .unwrap_or_default(),

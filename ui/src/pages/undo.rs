@@ -1,6 +1,8 @@
 //! The plan, the confirmation, the progress and the result of the undo of a restore.
 
+use crate::advice::PageUser;
 use askama::Template;
+use backup::restore::Operation;
 use client::restore::{ConflictPolicy, UndoAction, UndoSummary};
 use client::{Error, Result};
 use proto_types::Code;
@@ -28,6 +30,9 @@ struct UndoPage<'a> {
     /// The label and the number of items of each planned action.
     totals: Vec<(&'static str, usize)>,
     conflicts: usize,
+    error: Option<Error>,
+    /// What to do about the items that are kept.
+    advice: String,
     /// Whether overwriting does not resolve every conflict.
     has_data_loss: bool,
     activity: ActivitySnapshot,
@@ -62,7 +67,12 @@ pub(crate) async fn show(request: &PageRequest) -> Result<Reply> {
     totals.retain(|(_, number)| *number > 0);
     let rows = summary.map(undo_rows).unwrap_or_default();
     let (rows, pager) = request.paginate(&rows, ITEMS_PER_PAGE);
+    let reader = PageUser { operation: Operation::Undo, button: "Preview again" };
     let page = UndoPage {
+        error: summary.and_then(|it| it.error.clone()).map(|it| it.for_reader(&reader)),
+        advice: summary
+            .map(|it| crate::text::sentences(&it.advice.render(&reader)))
+            .unwrap_or_default(),
         request,
         job,
         preview_id: &undo.id,

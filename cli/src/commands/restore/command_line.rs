@@ -1,7 +1,7 @@
 //! Builds a suggested `restore` command from the user's own command line, with a different backup
 //! in place of the selected one.
 
-use client::shell::quoted;
+use client::restore::CommandLine;
 
 /// The flags that choose a backup. Each takes a value.
 const SELECTORS: [&str; 4] = ["--cluster", "--at", "--point", "--backup"];
@@ -30,16 +30,6 @@ pub(super) fn without_operand(mut args: Vec<String>, operand: Option<&String>) -
 }
 
 /// Returns the user's command line with the flags in `selector` in place of the selected backup.
-pub(super) fn command(mut arguments: impl Iterator<Item = String>, selector: &str) -> String {
-    let mut args = vec!["strongroom".to_owned()];
-    while let Some(argument) = arguments.next() {
-        if SELECTORS.contains(&argument.as_str()) {
-            arguments.next();
-        } else if argument != "--"
-            && !argument.split_once('=').is_some_and(|(flag, _)| SELECTORS.contains(&flag))
-        {
-            args.push(quoted(&argument));
-        }
-    }
-    format!("{} {selector}", args.join(" "))
+pub(super) fn command(arguments: Vec<String>, selector: &[&str]) -> CommandLine {
+    SELECTORS.into_iter().fold(CommandLine::new(arguments), CommandLine::without).with(selector)
 }

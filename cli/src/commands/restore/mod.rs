@@ -13,7 +13,7 @@ pub(crate) mod targets;
 pub(crate) mod undo_access;
 mod vault;
 
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::path::{Path, PathBuf};
 
 use ::backup::OpenedBackup;
@@ -23,7 +23,7 @@ use client::connection::bucket_history::RUNBOOK;
 use client::datetime::BEFORE_DELETION;
 use client::restore::agent_reinstall::RepeatedArgs;
 use client::restore::{
-    ObjectQuery, RestoreObserver, RestoreOutputOptions, RestoreReport, RestoreRequest,
+    CommandLine, ObjectQuery, RestoreObserver, RestoreOutputOptions, RestoreReport, RestoreRequest,
     RestoreWrites, UndoCommand, WriteLog,
 };
 use client::{Error, Result};
@@ -193,8 +193,12 @@ pub(crate) async fn run(mut arguments: RestoreArgs, context: &Context) -> Result
     loop {
         let request = request(&arguments, names.clone())?;
         let backup = backup::selection(&arguments, &key, &request, context).await?;
-        let printer =
-            RestorePrinter { arguments: &arguments, context, has_offer: Cell::new(false) };
+        let printer = RestorePrinter {
+            arguments: &arguments,
+            context,
+            has_offer: Cell::new(false),
+            backup: OnceCell::new(),
+        };
         match client::restore::restore(&context.session, &backup, &key, request, &printer).await {
             Err(error) if printer.has_offer.get() => backup::offer_before_deletion(error, context)?,
             Ok(_) if context.bucket_at.is_some() && arguments.is_to_kubernetes() => {
@@ -204,7 +208,7 @@ pub(crate) async fn run(mut arguments: RestoreArgs, context: &Context) -> Result
                 ));
                 return Ok(());
             }
-            done => return done.map(drop),
+            done => return done.map(drop).map_err(|error| error.for_reader(&printer.command())),
         }
         arguments.at = Some(BEFORE_DELETION.to_owned());
     }
@@ -266,6 +270,8 @@ struct RestorePrinter<'a> {
     context: &'a Context,
     /// Whether the error recommends `--at before-deletion`.
     has_offer: Cell<bool>,
+    /// The ID of the backup, once there is a plan.
+    backup: OnceCell<String>,
 }
 
 impl RestoreObserver for RestorePrinter<'_> {
@@ -275,6 +281,7 @@ impl RestoreObserver for RestorePrinter<'_> {
         plan: &RestorePlan<'_>,
         notes: &[String],
     ) -> Result<()> {
+        self.backup.get_or_init(|| backup.info().id().to_string());
         if self.context.screen.is_json() {
             return Ok(());
         }
@@ -308,7 +315,7 @@ impl RestoreObserver for RestorePrinter<'_> {
     }
 
     fn writing(&self, log: &WriteLog) {
-        crate::terminal::observer::report_writes_on_interrupt(log);
+        crate::terminal::observer::report_writes_on_interrupt(log, self.command());
     }
 
     fn journaled(&self, undo: &UndoCommand) {
@@ -329,9 +336,18 @@ impl RestoreObserver for RestorePrinter<'_> {
                 .screen
                 .note("`strongroom undo` is not available for this restore: HOME is not set");
         }
+        // A restore that fails has the advice in its error.
+        let advice = output.is_dry_run.then(|| outcome.advice().render(&self.command()));
+        let undo = report.undo.as_ref().map(|undo| {
+            match outcome.plan.parts().any(|it| it.is_reversible()) {
+                true => undo.instruction() + "\n",
+                false => "this restore cannot be undone; see the warning in its plan\n".to_owned(),
+            }
+        });
         self.context.screen.show(report, |report| {
             end_lines(&report.point, &outcome.plan, &outcome.outputs, output)
-                + &report.undo.as_ref().map(|undo| undo.instruction() + "\n").unwrap_or_default()
+                + &crate::error::help_lines(advice.as_deref().unwrap_or_default())
+                + undo.as_deref().unwrap_or_default()
                 + &missing_data_lines(&outcome.plan, &outcome.outputs, output)
                 + &report.agent.as_ref().map(agent_lines).unwrap_or_default()
         })
@@ -374,22 +390,31 @@ impl RestoreObserver for RestorePrinter<'_> {
     }
 
     fn restore_command(&self, id: &str) -> String {
-        self.command_with(&format!("--backup {id}"))
+        self.command_with(&["--backup", id]).to_string()
     }
 
     fn before_deletion_command(&self, id: &str) -> String {
         self.has_offer.set(true);
         let cluster = BackupId::cluster_of(id);
-        self.command_with(&format!("--cluster {cluster} --at {BEFORE_DELETION}"))
+        self.command_with(&["--cluster", cluster, "--at", BEFORE_DELETION]).to_string()
     }
 }
 
 impl RestorePrinter<'_> {
+    /// Returns the command that repeats this restore. It names the backup, because the newest one may
+    /// soon be of the partly restored target.
+    fn command(&self) -> CommandLine {
+        match self.backup.get().filter(|_| self.arguments.export_file().is_none()) {
+            Some(id) => self.command_with(&["--backup", id]),
+            None => CommandLine::new(self.arguments.words.clone()),
+        }
+    }
+
     /// Returns the user's command line with other flags that select the backup.
-    fn command_with(&self, selector: &str) -> String {
+    fn command_with(&self, selector: &[&str]) -> CommandLine {
         let words = client::shell::without_default_policy(&self.arguments.words);
         let words = command_line::without_operand(words, self.backup_operand());
-        command_line::command(words.into_iter(), selector)
+        command_line::command(words, selector)
     }
 
     /// Returns the positional cluster name or backup ID.

@@ -1,7 +1,9 @@
 //! Converts the result of a failed or partial restore into an error with a suggested fix.
 
 use backup::OpenedBackup;
-use backup::restore::{ItemOutcome, RestoreOutcome, RestoreVerdict, TargetReport};
+use backup::restore::{
+    FailureReason, ItemOutcome, ItemReport, RestoreOutcome, RestoreVerdict, TargetReport,
+};
 use backup::text::escape::plain;
 use proto_types::{BackupId, Code, count};
 
@@ -43,6 +45,7 @@ pub(crate) async fn check(
             Error::new(Code::NothingMatches, message).with_remedy(remedy)
         }
         RestoreVerdict::ItemsFailed { target, code } => problem(
+            outcome,
             outcome.outputs[*target].report.as_ref().unwrap_or(&TargetReport::default()),
             *code,
         ),
@@ -61,7 +64,7 @@ pub(crate) async fn check(
     })
 }
 
-fn problem(report: &TargetReport, code: Code) -> Error {
+fn problem(outcome: &RestoreOutcome<'_>, report: &TargetReport, code: Code) -> Error {
     if let (Code::NotReady, Some(stuck @ [first, ..])) =
         (code, report.readiness.as_ref().map(|it| &it.not_ready[..]))
     {
@@ -70,9 +73,9 @@ fn problem(report: &TargetReport, code: Code) -> Error {
             "{objects} did not become ready, for example {} ({})",
             first.path, first.reason
         );
-        return Error::new(code, plain(&message)).with_remedy(code.remedy());
+        return Error::new(code, plain(&message)).with_advice(FailureReason::NotReady);
     }
-    let example = report.first_bad().map(|item| format!("{} ({})", plain(&item.path), item.note));
+
     let text = match (code, report.count(ItemOutcome::Failed)) {
         (Code::Partial, 0) => {
             let unread = report.count(ItemOutcome::NotCompared);
@@ -86,12 +89,24 @@ fn problem(report: &TargetReport, code: Code) -> Error {
             format!("{} did not match the backup after the restore", count(unequal as u64, "item"))
         }
     };
-    let remedy = "fix the problems that the report lists, then run the restore again";
-    let advice = report.advice.iter().map(String::as_str);
-    let remedy = std::iter::once(remedy).chain(advice).collect::<Vec<_>>().join("; ");
+    let describe = |item: &ItemReport| format!("{} ({})", plain(&item.path), item.note);
+    let is_withheld =
+        |item: &&ItemReport| item.failure == Some(FailureReason::ControlWithheld.into());
+    let withheld: Vec<String> = report.items.iter().filter(is_withheld).map(describe).collect();
+    let warning = match withheld.len() as u64 {
+        0 => String::new(),
+        number => format!(
+            "the cluster does not enforce {} from the backup: {}. In all, ",
+            count(number, "admission control"),
+            withheld.join(", ")
+        ),
+    };
     let (example, note) =
-        (example.unwrap_or_default(), report.first_bad().map_or("", |it| &it.note));
-    Error::new(code, format!("{text}, for example {example}"))
-        .with_flags_in(note)
-        .with_remedy(remedy)
+        report.first_bad().map(|it| (describe(it), it.note.as_str())).unwrap_or_default();
+    let error =
+        Error::new(code, format!("{warning}{text}, for example {example}")).with_flags_in(note);
+    report
+        .advice
+        .iter()
+        .fold(error.with_advice(outcome.advice()), |error, hint| error.and_remedy(hint))
 }

@@ -35,6 +35,8 @@ pub struct BackupBeforeDeletion {
     pub sequence: Sequence,
     /// A sentence that names the backup and says why it was chosen.
     pub reason: String,
+    /// The end of `reason`, after the backup's name and time.
+    pub cause: String,
     /// Reasons why the user may want another backup.
     pub warnings: Vec<String>,
     /// If the selection was deleted more than once, the backup before each deletion that was never
@@ -78,7 +80,12 @@ pub async fn before_deletion(
         check_source(&newest, request.source.as_deref())?;
         return Err(found.not_found(cluster));
     };
-    let (reason, mut warnings) = found.explain(backup, session);
+    let (cause, mut warnings) = found.explain(backup, session);
+    let reason = format!(
+        "{BEFORE_DELETION} is {}, committed {}: {cause}",
+        plain(&backup.id),
+        backup.committed
+    );
     let sequence = Sequence::new(backup.sequence);
     let alternatives = found.alternatives(sequence, session);
     warnings.extend(alternatives.iter().skip(1).map(|(earlier, description)| {
@@ -92,6 +99,7 @@ pub async fn before_deletion(
         cluster: cluster.to_owned(),
         sequence,
         reason,
+        cause,
         warnings,
         alternatives,
     })
@@ -267,11 +275,7 @@ impl DeletionSearch {
                 count(unread.count() as u64, "later backup")
             ));
         }
-        let reason = format!(
-            "{BEFORE_DELETION} is {}, committed {}: {explanation}",
-            backup.id, backup.committed
-        );
-        (plain(&reason), warnings.iter().map(|warning| plain(warning)).collect())
+        (plain(&explanation), warnings.iter().map(|warning| plain(warning)).collect())
     }
 
     fn not_found(&self, cluster: &str) -> Error {

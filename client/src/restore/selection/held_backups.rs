@@ -39,7 +39,7 @@ pub(crate) struct BackupBeforeLoss {
     backup: Recommendation,
     finding: Option<v1::Finding>,
     command: String,
-    advice: String,
+    advice: Option<String>,
 }
 
 impl BackupBeforeLoss {
@@ -59,7 +59,7 @@ impl BackupBeforeLoss {
             }
             None => "this backup is empty".to_owned(),
         };
-        format!("{cause}; {}", self.advice)
+        self.advice.iter().fold(cause, |cause, advice| format!("{cause}; {advice}"))
     }
 }
 

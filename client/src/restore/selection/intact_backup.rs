@@ -119,13 +119,20 @@ impl Recommendation {
 
     /// Adds the instruction to an error's remedy.
     pub(crate) fn add_to(&self, error: Error, observer: &dyn RestoreObserver) -> Error {
-        error.and_remedy(&self.advice(observer)).with_detail(detail::SUGGESTED_BACKUP, &self.id)
+        let error = error.with_detail(detail::SUGGESTED_BACKUP, &self.id);
+        self.advice(observer).iter().fold(error, |error, advice| error.and_remedy(advice))
     }
 
-    /// Returns the instruction, which ends with the command.
-    pub(crate) fn advice(&self, observer: &dyn RestoreObserver) -> String {
+    /// Returns the instruction, which ends with the command, unless the observer offers the backup itself.
+    pub(crate) fn advice(&self, observer: &dyn RestoreObserver) -> Option<String> {
+        if self.is_intact()
+            && self.flags.is_empty()
+            && observer.offer_backup(&self.id, &self.committed)
+        {
+            return None;
+        }
         let (Self { id: backup, committed, .. }, command) = (self, self.command(observer));
-        plain(&match self.state {
+        Some(plain(&match self.state {
             SelectionState::Intact { stuck: 0 } | SelectionState::Absent => {
                 format!("to restore from {backup}, committed {committed}, run: {command}")
             }
@@ -138,7 +145,7 @@ impl Recommendation {
                 "no backup from before the deletion was found. To recreate the objects that were \
                  terminating in {backup}, committed {committed}, run: {command}"
             ),
-        })
+        }))
     }
 }
 

@@ -1,5 +1,6 @@
 //! Explains why a restore did not find the requested items, and checks what later backups contain.
 
+use crate::restore::NEAREST_ITEM;
 use backup::OpenedBackup;
 use backup::history::{self, BackupItems, History, HistoryItemFilter, HistoryReader, SearchDepth};
 use backup::text::escape::plain;
@@ -81,7 +82,9 @@ impl UnmatchedRestore<'_> {
             }
             let text = format!("{}; the backup contains {path}", error.cli_message());
             let remedy = format!("to restore it, pass --include {}", quoted(&pattern(item, info)));
-            return Error::new(error.code(), text).with_remedy(remedy);
+            return Error::new(error.code(), text)
+                .with_remedy(remedy)
+                .with_detail(NEAREST_ITEM, &path);
         }
         if info.is_server_file() && !self.opened.is_safety_file() {
             return error.with_remedy(

@@ -9,7 +9,10 @@ mod target_files;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use backup::restore::{ConflictPolicy, ItemReport, RestoreRun, TargetUndo, UndoAction, UndoItem};
+use backup::restore::{
+    Advice, ConflictPolicy, FailureReason, ItemReport, Omission, Operation, RestoreRun, TargetUndo,
+    UndoAction, UndoItem,
+};
 use backup::text::escape::plain;
 use proto::fleet_client::FleetClient;
 use proto::v1::RestoreCounts;
@@ -99,6 +102,27 @@ impl UndoReport {
             .filter(move |item| item.action == action)
     }
 
+    /// Returns what to do about the parts of the restore that remain in place.
+    pub fn advice(&self) -> Advice {
+        let kept = self.items(UndoAction::Keep).map(|item| (&item.path, &item.failure));
+        let failed =
+            self.targets.iter().flat_map(|it| &it.failed).map(|item| (&item.path, &item.failure));
+        let kept_and_failed: Vec<_> = kept.chain(failed).collect();
+        let items = || {
+            kept_and_failed
+                .iter()
+                .filter_map(|(path, failure)| Some((path.as_str(), failure.as_ref()?)))
+        };
+        // The other items have been undone, unless their deletion is waiting.
+        let has_rest = items().any(|(_, it)| it.reason == FailureReason::DeletionPostponed);
+        Advice::of_items(Operation::Undo, items(), has_rest.then(Omission::default))
+    }
+
+    /// Returns whether the plan puts back or deletes anything.
+    fn has_changes(&self) -> bool {
+        self.items(UndoAction::Revert).chain(self.items(UndoAction::Delete)).next().is_some()
+    }
+
     /// Counts the items for the audit log, which has no count of deletions.
     fn counts(&self) -> RestoreCounts {
         let count = |action| self.items(action).count() as u64;
@@ -156,8 +180,8 @@ impl Client {
 /// decrypted the restored backup, or a later cluster key.
 ///
 /// It fails with `CONFLICT` if items have changed since the restore, and with `PARTIAL` if a change
-/// fails or nothing was saved for a target. Kept items do not make it fail, and it can be repeated for
-/// them. The future is not `Send`.
+/// fails, nothing was saved for a target, or all items are kept. Otherwise, kept items do not make it
+/// fail: see [`UndoReport::advice`]. The future is not `Send`.
 #[proto::boxed]
 pub async fn undo(
     session: &Session,
@@ -205,13 +229,22 @@ pub async fn undo(
         audit.is_undo = true;
         audit
     });
-    let command = UndoCommand::new(&report.restore.id, &args).command;
     let steps = async {
         let Some(audit) = audit.as_ref().filter(|_| !request.is_dry_run) else { return Ok(()) };
-        refuse_conflicts(&report, &journal.header.targets, &command)?;
+        refuse_conflicts(&report, &journal.header.targets)?;
         let has_kept = report.items(UndoAction::Keep).next().is_some();
-        if has_kept && journal.header.has_kept && report.counts().overwritten == 0 {
-            return Err(already_undone(", except for the items that the plan keeps"));
+        if has_kept && !report.has_changes() && journal.header.has_kept {
+            return Err(already_undone(", except for the items that the plan keeps")
+                .with_advice(report.advice()));
+        }
+        let remains =
+            report.items(UndoAction::Keep).filter(|item| item.failure.is_some()).count() as u64;
+        if remains > 0 && !report.has_changes() {
+            let message = format!(
+                "nothing was undone: the restore's changes to {} remain in place",
+                count(remains, "item")
+            );
+            return Err(Error::new(Code::Partial, message).with_advice(report.advice()));
         }
         let clock = &session.env().clock;
         let asked = clock.elapsed_millis();
@@ -221,8 +254,7 @@ pub async fn undo(
             if !parts.iter().zip(shown).all(|(now, shown)| is_same_plan(now.items(), shown.items()))
             {
                 let message = "the target changed after the plan was shown; nothing was changed";
-                let remedy = format!("run `{command}` again");
-                return Err(Error::new(Code::Conflict, message).with_remedy(remedy));
+                return Err(Error::new(Code::Conflict, message).with_advice(FailureReason::Changed));
             }
         }
         session.set_interrupt_message(
@@ -232,10 +264,10 @@ pub async fn undo(
         journal.save(JournalState::PartlyUndone, clock.now())?;
         audit.record_started(report.counts()).await;
         report.changed = true;
-        let again = format!("run `{command}` again to resume");
+
         apply(session, &mut parts, &journal.header.targets, &mut report)
             .await
-            .map_err(|error| error.and_remedy(&again))?;
+            .map_err(Error::resumable)?;
         journal.header.has_kept = has_kept;
         let state = if has_kept { JournalState::PartlyUndone } else { JournalState::Undone };
         journal.save(state, clock.now())
@@ -328,36 +360,31 @@ fn coordinators(session: &Session, is_audited: bool) -> Option<Arc<FleetClient>>
     }
 }
 
-fn refuse_conflicts(report: &UndoReport, targets: &[JournalTarget], command: &str) -> Result<()> {
-    let mut full = report.targets.iter().zip(targets).filter(|(_, target)| !target.has_record);
-    if let Some((view, _)) =
-        full.find(|(view, _)| view.plan.iter().any(|it| it.action == UndoAction::Conflict))
-    {
-        let message = format!(
-            "this undo also discards all later writes to {}; nothing was changed",
-            plain(&view.to)
-        );
-        let remedy = format!("review the plan, then run `{command} --on-conflict overwrite`");
-        return Err(Error::new(Code::Conflict, message).with_remedy(remedy));
-    }
+fn refuse_conflicts(report: &UndoReport, targets: &[JournalTarget]) -> Result<()> {
     let conflicts = || report.items(UndoAction::Conflict);
     let Some(first) = conflicts().min_by_key(|item| !item.data_loss) else { return Ok(()) };
-    let items =
-        count(conflicts().filter(|it| it.data_loss == first.data_loss).count() as u64, "item");
-    let example = plain(&format!("{} ({})", first.path, first.reason));
-    let (problem, other_choice) = match first.data_loss {
-        true => {
-            ("cannot be undone without losing data", "to accept the loss, pass --allow-data-loss")
-        }
-        false => (
-            "may have changed after the restore",
-            "to save them and undo them too, pass --on-conflict overwrite",
-        ),
+    let alike = || conflicts().filter(|it| it.data_loss == first.data_loss);
+    let (problem, failure) = match first.data_loss {
+        true => ("cannot be undone without losing data", FailureReason::DataLoss.into()),
+        false => ("may have changed after the restore", FailureReason::Conflict.into()),
     };
-    let message = format!("{items} {problem}, for example {example}; nothing was changed");
-    Err(Error::new(Code::Conflict, message).with_remedy(format!(
-        "to leave those items as they are, run `{command} --on-conflict skip`; {other_choice} instead"
-    )))
+    let mut full = report.targets.iter().zip(targets).filter(|(_, target)| !target.has_record);
+    let message =
+        match full.find(|(view, _)| view.plan.iter().any(|it| it.action == UndoAction::Conflict)) {
+            Some((view, _)) => format!("this undo also discards all later writes to {}", view.to),
+            None => format!(
+                "{} {problem}, for example {} ({})",
+                count(alike().count() as u64, "item"),
+                first.path,
+                first.reason
+            ),
+        };
+    let postponed = FailureReason::DeletionPostponed.into();
+    let deleted = report.items(UndoAction::Delete).map(|item| (item.path.as_str(), &postponed));
+    let items = alike().map(|item| (item.path.as_str(), &failure)).chain(deleted);
+    let advice =
+        Advice::of_items(Operation::Undo, items, report.has_changes().then(Omission::default));
+    Err(Error::new(Code::Conflict, plain(&message) + "; nothing was changed").with_advice(advice))
 }
 
 /// Applies the parts in the reverse order of the restore, and records their results.
@@ -382,6 +409,5 @@ async fn apply(
     let items = count(failed().count() as u64, "item");
     let message =
         format!("{items} could not be undone, for example {} ({})", first.path, first.note);
-    Err(Error::new(Code::Partial, plain(&message))
-        .with_remedy("fix the problems that the report lists"))
+    Err(Error::new(Code::Partial, plain(&message)).with_advice(report.advice()))
 }

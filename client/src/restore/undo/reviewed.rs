@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 
-use backup::restore::UndoAction;
+use backup::restore::{Advice, UndoAction};
 use proto_types::Code;
 
 use super::{UndoObserver, UndoReport, UndoRequest, UndoTargetView, is_same_plan, undo};
@@ -18,6 +18,8 @@ pub struct UndoSummary {
     /// Whether the undo started to change the targets.
     pub changed: bool,
     pub error: Option<Error>,
+    /// See [`UndoReport::advice`].
+    pub advice: Advice,
 }
 
 impl UndoSummary {
@@ -73,7 +75,12 @@ impl UndoObserver for UndoRecorder<'_> {
 
     fn finished(&self, report: &UndoReport) -> Result<()> {
         let (targets, changed) = (report.targets.clone(), report.changed);
-        self.summary.replace(UndoSummary { targets, changed, error: None });
+        self.summary.replace(UndoSummary {
+            targets,
+            changed,
+            error: None,
+            advice: report.advice(),
+        });
         Ok(())
     }
 

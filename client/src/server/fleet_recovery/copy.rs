@@ -1,6 +1,7 @@
 //! Copies an earlier state of a damaged bucket to an empty prefix, from which the fleet is then
 //! recovered. A recovery must claim its bucket, so it cannot use that state in place.
 
+use backup::restore::{Failure, FailureReason};
 use backup::text::escape::plain;
 use futures::{StreamExt, TryStreamExt, stream};
 use proto::detail::BUCKET_URL;
@@ -38,8 +39,9 @@ pub async fn copy_bucket_at(
     }
     if !options.old_fleet_is_off {
         let message = "--into requires --old-fleet-is-off: a recovery from a copy cannot stop the old coordinators";
-        let remedy = "make sure that no old coordinator can start again, then pass that flag";
-        return Err(Error::usage(message).with_flags().with_remedy(remedy));
+        return Err(Error::usage(message)
+            .with_flags()
+            .with_advice(FailureReason::OldFleetUnconfirmed));
     }
     let target = ObjectClient::open(into, session.env())?;
     let origin = shell::bucket_flags(from.trim_end_matches('/'), Some(time));
@@ -77,7 +79,7 @@ pub async fn copy_bucket_at(
     });
     let copied = copied.await;
     progress.finish();
-    copied.map_err(|error| error.and_remedy(super::REPEAT))?;
+    copied.map_err(Error::resumable)?;
     mark(FINISHED).await.map(drop)
 }
 
@@ -102,7 +104,10 @@ async fn select_objects(
         _ if options.partial || options.snapshot.is_some() => None,
         Err(error) if error.code() == Code::NothingMatches => None,
         Err(error) if error.code().is_retryable() => return Err(error),
-        catalog => Some(catalog.map_err(|it| it.and_remedy("to recover the rest, add --partial"))?),
+        catalog => Some(catalog.map_err(|it| {
+            let step = it.cli_remedy().map(str::to_owned);
+            it.with_advice(Failure { reason: FailureReason::IncompleteCatalog, step })
+        })?),
     };
     // The view also has pruned bundles, which the new fleet would never delete.
     let histories = histories(versions, time.as_millis());

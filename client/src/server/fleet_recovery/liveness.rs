@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use backup::restore::FailureReason;
 use backup::text::escape::plain;
 use coordinator_core::{FLEET_RECORD_INTERVAL_MS, RecordName, claim_name};
 use proto::fleet_client::{FleetClient, RetryPolicy};
@@ -25,10 +26,8 @@ const LISTING_INTERVAL_MS: u64 = 10_000;
 
 fn still_running(evidence: &str) -> Error {
     Error::new(Code::Conflict, format!("cannot recover a fleet that is still running: {evidence}"))
-        .with_remedy(
-            "to replace these coordinators, stop all of them first. To replace only some, see \
-             `strongroom node remove`. To rehearse a recovery, see docs/operations/all-lost.md",
-        )
+        .with_advice(FailureReason::Blocked.with_step("to replace these coordinators, stop all of them"))
+ .and_remedy("to replace only some, see `strongroom node remove`. To rehearse a recovery, see docs/operations/all-lost.md")
 }
 
 /// Fails if any old coordinator responds, at a recorded address or at one in the user's login.
@@ -103,12 +102,15 @@ pub(super) async fn plan_claim(
     }
     PlannedClaim::new(generation, newest, options.old_fleet_is_off, is_installed).ok_or_else(|| {
         let message = format!("another recovery has claimed the bucket ({})", claim_name(newest));
-        Error::new(Code::Conflict, message).with_remedy(OTHER_RECOVERY)
+        other_recovery(Error::new(Code::Conflict, message))
     })
 }
 
-pub(super) const OTHER_RECOVERY: &str =
-    "continue that recovery, or stop its coordinators and pass --old-fleet-is-off";
+/// Adds the advice for a bucket that another recovery has claimed.
+pub(super) fn other_recovery(error: Error) -> Error {
+    let step = "continue that recovery, or else stop its coordinators";
+    error.with_advice(FailureReason::OldFleetUnconfirmed.with_step(step))
+}
 
 /// Returns how long to watch the bucket. `written` is the newest record's time, if it is known.
 fn remaining_ms(written: Option<LogTime>, now: LogTime) -> u64 {

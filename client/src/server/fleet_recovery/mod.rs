@@ -139,7 +139,7 @@ pub async fn recover<T: RecoveryTarget>(
         };
         Ok::<_, Error>(FleetRecoveryView { agent, ..view })
     };
-    finish.await.map_err(|error| error.during("the backups are recovered").and_remedy(REPEAT))
+    finish.await.map_err(|error| error.during("the backups are recovered").resumable())
 }
 
 const EMPTY_TARGET: &str = "recover into an empty directory, or a Helm release with empty volumes";
@@ -174,9 +174,7 @@ async fn connect_first<T: RecoveryTarget>(
             let message = format!("the coordinator at {first} is not ready: {cause}");
             let remedy =
                 start.map_or("check its log".to_owned(), |it| format!("start it with `{it}`"));
-            return Err(Error::new(Code::Unavailable, message)
-                .with_remedy(remedy)
-                .and_remedy(REPEAT));
+            return Err(Error::new(Code::Unavailable, message).with_remedy(remedy).resumable());
         }
         if !std::mem::replace(&mut is_announced, true) {
             session.observer().note(&format!("waiting for the coordinator at {first}"));

@@ -1,12 +1,13 @@
 //! Claims the bucket, merges its catalog into the lost fleet's state, and restores the result.
 
+use backup::restore::FailureReason;
 use backup::text::escape::plain;
 use coordinator_core::{ACCESS_DIRECTORY, AccessRecord, AccessRecordName, AccessSubject};
 use coordinator_snapshot::{RestorableSnapshot, SnapshotCatalog};
 use futures::{StreamExt, TryStreamExt, stream};
 use proto_types::Code;
 
-use super::liveness::{OTHER_RECOVERY, PlannedClaim};
+use super::liveness::{PlannedClaim, other_recovery};
 use super::options::RecoveryOptions;
 use super::source::{RecoverySource, read_newest_claim};
 use crate::access::audit::recovery::AuditRecovery;
@@ -27,15 +28,12 @@ pub(super) async fn run(
     options: &RecoveryOptions,
 ) -> Result<Vec<String>> {
     let mut objects = catalog::read_records(first, Some(claim.after)).await.map_err(|error| {
-        let remedy = match error.code() {
-            Code::Conflict => OTHER_RECOVERY,
-            _ => {
-                "the new coordinator needs bucket credentials that allow writes. Correct them in the \
-                 environment, the settings file or the Helm release's Secret, then run this command again"
-            }
-        };
-        Error::from(error).with_remedy(remedy)
-    })?;
+        let step = "the new coordinator needs bucket credentials that allow writes. Correct them in the \
+                    environment, the settings file or the Helm release's Secret";
+ match error.code() {
+   Code::Conflict => other_recovery(error.into()),
+   _ => Error::from(error).with_advice(FailureReason::Blocked.with_step(step)),
+ } })?;
     // Only reads that follow the claim are safe from the old fleet's deletes (invariant B7).
     if read_newest_claim(bucket).await? < claim.least {
         let message = format!("the new coordinator's claim is not listed in {}", bucket.url());
@@ -80,10 +78,11 @@ pub(super) async fn run(
         );
         let error =
             Error::new(Code::Partial, message).with_detail(proto::detail::BUCKET_URL, bucket.url());
-        return Err(error.with_remedy(format!(
-            "{DAMAGED_RECORD_REMEDY}, then run this command again. To take the missing backups from a \
-             coordinator snapshot, add --snapshot FILE. To recover everything else, add --partial"
-        )));
+        return Err(error
+            .with_advice(FailureReason::IncompleteCatalog.with_step(DAMAGED_RECORD_REMEDY))
+            .and_remedy(
+                "to take the missing backups from a coordinator snapshot, add --snapshot FILE",
+            ));
     }
     if snapshot.is_none() {
         state = Some(found.add_key_packages(&read_key_records(bucket, first.observer()).await?));
@@ -94,7 +93,7 @@ pub(super) async fn run(
     }
     let restored = first.restore_in_bucket(found, state, snapshot).await;
     restored.map_err(|error| match error.code() {
-        code if code.is_retryable() => error.with_remedy(super::REPEAT),
+        code if code.is_retryable() => error.resumable(),
         _ => error,
     })?;
     if let Some(audit) = &audit {

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use backup::restore::FailureReason;
 use backup::text::escape::{self, plain};
 use coordinator_core::{
     CLAIMS_DIRECTORY, FLEET_RECORD_DIRECTORY, FleetRecord, FleetRecordName, PrincipalId,
@@ -219,9 +220,7 @@ impl RecoverySource {
                  would continue to delete from the bucket",
             )
             .with_flags()
-            .with_remedy(
-                "make sure that no old coordinator can start again, then pass that flag",
-            ));
+            .with_advice(FailureReason::OldFleetUnconfirmed));
         }
         let observer = session.observer();
         observer.warn("revocations and policy changes made after the snapshot are undone");
@@ -265,10 +264,9 @@ impl RecoverySource {
     ) -> Result<FleetRecord> {
         let changed = |what: &str| {
             Error::new(Code::Conflict, format!("{what} during the recovery; nothing was restored"))
-                .with_remedy(
-                    "stop the old coordinators, erase the new coordinator's files or volume, and \
-                     run this command again with --old-fleet-is-off",
-                )
+                .with_advice(FailureReason::OldFleetUnconfirmed.with_step(
+                    "stop the old coordinators, and erase the new coordinator's files or volume",
+                ))
         };
         let (signed, listed) = read_selected(bucket, options).await?;
         let signed = signed.ok_or_else(|| changed("the fleet record was deleted"))?;

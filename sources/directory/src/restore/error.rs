@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use backup::files::io_code;
-use backup::restore::RestoreError;
+use backup::restore::{FailureReason, RestoreError};
 use backup::text::escape;
 use proto_types::Code;
 use rustix::io::Errno;
@@ -40,10 +40,7 @@ pub enum DirectoryError {
     NameNotUtf8 { path: PathBuf },
     #[error("cannot read {}: {source}", escape::path(path))]
     Observe { path: PathBuf, source: std::io::Error },
-    #[error(
-        "cannot {what} {}: {source}; fix the problem and run the restore again",
-        escape::path(path)
-    )]
+    #[error("cannot {what} {}: {source}", escape::path(path))]
     Write {
         /// The operation that failed.
         what: &'static str,
@@ -51,16 +48,13 @@ pub enum DirectoryError {
         source: std::io::Error,
     },
     /// Another process modified the target after planning.
-    #[error(
-        "{} changed after the restore was planned and was not overwritten: run the restore again",
-        escape::path(path)
-    )]
+    #[error("{} changed after the restore was planned and was not overwritten", escape::path(path))]
     TargetChanged { path: PathBuf },
     /// Another process modified the target after planning, and the displaced entry could not be
     /// moved back.
     #[error(
         "{} changed after the restore was planned. The restore had already moved it to {}, and \
-         cannot move it back: {source}. Move it back manually, then run the restore again",
+         cannot move it back: {source}",
         escape::path(path),
         escape::path(now)
     )]
@@ -100,7 +94,18 @@ impl From<DirectoryError> for RestoreError {
             | DirectoryError::Write { source, .. } => io_code(source),
             DirectoryError::Busy { .. } => Code::Busy,
         };
-        Self::Target { code, remedy: None, source: Box::new(error) }
+        let failure = match &error {
+            DirectoryError::TargetChanged { .. }
+            | DirectoryError::ChangedDuringUndo { .. }
+            | DirectoryError::Busy { .. } => FailureReason::Changed.into(),
+            DirectoryError::Displaced { .. } => FailureReason::Blocked.with_step("move it back"),
+            DirectoryError::Write { .. } if code == Code::NoSpace => {
+                FailureReason::Blocked.with_step("free up space at the target")
+            }
+            DirectoryError::Write { .. } => FailureReason::Blocked.into(),
+            _ => return Self::Target { code, remedy: None, source: Box::new(error) },
+        };
+        Self::Target { code, remedy: None, source: Box::new(error) }.because(failure)
     }
 }
 

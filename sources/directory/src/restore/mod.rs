@@ -155,6 +155,7 @@ impl DirectoryTarget {
             bytes_written: 0,
             recorded: OnceLock::new(),
             warnings: Vec::new(),
+            omitted_secrets: 0,
             skipped_terminating: Vec::new(),
             next_commands: Vec::new(),
             converted_from: BTreeMap::new(),
@@ -196,6 +197,8 @@ pub struct DirectoryRestore<'p> {
     recorded: OnceLock<Arc<Vec<journal::JournaledEntry>>>,
     /// Warnings to show with the plan.
     pub warnings: Vec<String>,
+    /// See [`TargetRestore::omitted_secrets`].
+    pub omitted_secrets: u64,
     /// The selected items that the caller omitted because they were being deleted.
     pub skipped_terminating: Vec<String>,
     /// The shell commands that put the restored files to use.
@@ -390,6 +393,10 @@ impl TargetRestore for DirectoryRestore<'_> {
 
     fn skipped_terminating(&self) -> Vec<String> {
         self.skipped_terminating.clone()
+    }
+
+    fn omitted_secrets(&self) -> u64 {
+        self.omitted_secrets
     }
 
     fn warnings(&self) -> Vec<String> {

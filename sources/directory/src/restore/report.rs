@@ -10,12 +10,7 @@ use super::write_records::UnappliedByPath;
 
 /// Returns the report for an item that does not match the backup.
 pub(super) fn unequal(path: &[u8], what: &str) -> ItemReport {
-    ItemReport {
-        path: String::from_utf8_lossy(path).into_owned(),
-        outcome: ItemOutcome::NotEqual,
-        note: what.to_owned(),
-        wave: 0,
-    }
+    ItemReport::new(String::from_utf8_lossy(path), ItemOutcome::NotEqual, what)
 }
 
 /// Creates the report before the comparison. `owners` is whether ownership was restored, which

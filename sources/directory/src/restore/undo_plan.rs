@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use backup::restore::{ConflictPolicy, RestoreAction, UndoAction, UndoItem, UndoItemState};
+use backup::restore::{
+    ConflictPolicy, FailureReason, RestoreAction, UndoAction, UndoItem, UndoItemState,
+};
 
 use super::DirectoryError;
 use super::journal::{EntryChange, EntryKind, EntryState, FileDigests, TreeChanges, TreeReader};
@@ -62,14 +64,22 @@ pub(super) fn plan(
         let kind = found.as_ref().map(|found| found.kind);
         match (item.action, saved) {
             (UndoAction::Unchanged, _) => {}
-            (_, None) if entry.existed => item.keep("its previous content is not available"),
+            (_, None) if entry.existed => {
+                item.remain(FailureReason::Unrestorable, "its previous content is not available")
+            }
             (UndoAction::Conflict | UndoAction::Keep, _) => {}
-            _ if kind == Some(EntryKind::Special) => item.keep("it is now a special file"),
-            (_, Some((_, ActionReason::Unreadable))) => item.keep("it cannot be read"),
+            _ if kind == Some(EntryKind::Special) => item.remain(
+                FailureReason::Blocked.with_step("move it away"),
+                "it is now a special file",
+            ),
+            (_, Some((_, ActionReason::Unreadable))) => item
+                .remain(FailureReason::Blocked.with_step("make it readable"), "it cannot be read"),
             (UndoAction::Delete, _) | (_, Some((_, ActionReason::DirectoryInTheWay)))
                 if kind == Some(EntryKind::Directory) && !is_emptied() =>
             {
-                item.keep("the directory is not empty");
+                let step =
+                    FailureReason::Blocked.with_step("move the remaining contents elsewhere");
+                item.remain(step, "the directory is not empty");
             }
             _ => {}
         }

@@ -19,6 +19,10 @@ const COMPONENT_STATUS_OBJECTS: [(&str, &str, &str, &str); 3] = [
     ("", "ConfigMap", "kube-system", "extension-apiserver-authentication"),
     ("", "ConfigMap", "kube-system", "kube-apiserver-legacy-service-account-token-tracking"),
 ];
+/// The name prefix of the ClusterTrustBundle with the API server's CA. The controller manager deletes
+/// every other bundle of that signer.
+const SERVING_BUNDLE: &str = "kubernetes.io:kube-apiserver-serving:";
+
 /// Objects that the Kubernetes control plane creates in every cluster, with the labels and
 /// annotations that it sets.
 const DEFAULT_OBJECTS: [(&str, &str, &str, &str, &[&str]); 5] = [
@@ -94,15 +98,25 @@ pub(crate) fn is_generated(name: &ObjectName, object: &Value) -> bool {
     let is_it = |group: &str, of: &str, at: &str, called: &str| {
         kind.is(group, of) && name.name == called && (at == "*" || at == namespace)
     };
-    if is_finished(kind, object)
-        || COMPONENT_STATUS_OBJECTS.iter().any(|(group, of, at, name)| is_it(group, of, at, name))
-    {
+    if is_finished(kind, object) || is_published(name) {
         return true;
     }
     match DEFAULT_OBJECTS.iter().find(|(group, of, at, name, _)| is_it(group, of, at, name)) {
         Some((.., known)) => is_unmodified_default(kind, object, known),
         None => is_auto_updated(kind, object),
     }
+}
+
+/// Returns whether a cluster component publishes the object, and replaces any other content.
+pub(crate) fn is_published(name: &ObjectName) -> bool {
+    let is_it = |(group, kind, namespace, called): &(&str, &str, &str, &str)| {
+        name.kind.is(group, kind)
+            && name.name == *called
+            && (*namespace == "*" || name.namespace.as_deref() == Some(namespace))
+    };
+    COMPONENT_STATUS_OBJECTS.iter().any(is_it)
+        || name.kind.is("certificates.k8s.io", "ClusterTrustBundle")
+            && name.name.starts_with(SERVING_BUNDLE)
 }
 
 /// Returns whether backups may omit the named object, or a part of a list that users would miss.
@@ -122,6 +136,8 @@ pub(crate) fn may_omit(kind: &KindName, namespace: Option<&str>, name: Option<&s
     is_reconciled
         || RECREATED_BY_OWNER.iter().any(|(group, of)| kind.is(group, of))
         || kind.is("apps", "ControllerRevision")
+        || kind.is("certificates.k8s.io", "ClusterTrustBundle")
+            && name.is_none_or(|it| it.starts_with(SERVING_BUNDLE))
         || EndpointKind::of(kind).is_some()
         || defaults.iter().chain(&COMPONENT_STATUS_OBJECTS).any(is_it)
 }

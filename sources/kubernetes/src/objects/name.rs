@@ -80,6 +80,12 @@ pub struct ObjectName {
 }
 
 impl ObjectName {
+    /// Returns the name of the object's Namespace, if it has one.
+    pub(crate) fn namespace_name(&self) -> Option<Self> {
+        let kind = KindName::new("", "Namespace");
+        Some(Self { kind, namespace: None, name: self.namespace.clone()? })
+    }
+
     /// Returns whether the object's values are hidden, and padded when they are stored.
     pub(crate) fn is_secret(&self) -> bool {
         backup::items::secret_objects::is_secret_object(&self.path())

@@ -25,9 +25,9 @@ use std::time::Duration;
 use backup::opened::{BackupReadError, OpenedBackup};
 use backup::progress::{Phase, ProgressEvent};
 use backup::restore::{
-    ConflictPolicy, ExtraItem, ItemDifference, ItemOutcome, JournalRecord, MissingAgent,
-    PlannedItemView, RestoreError, RestoreItemSelection, RestoreOptions, RestoreRun, RestoreStep,
-    RestoreTarget, ReviewedState, SafetyCopy, TargetFit, TargetReport, TargetRestore,
+    ConflictPolicy, ExtraItem, FailureReason, ItemDifference, ItemOutcome, JournalRecord,
+    MissingAgent, PlannedItemView, RestoreError, RestoreItemSelection, RestoreOptions, RestoreRun,
+    RestoreStep, RestoreTarget, ReviewedState, SafetyCopy, TargetFit, TargetReport, TargetRestore,
     TerminatingItem, contents, hold,
 };
 use bundle::{Item, ItemKind, Keyring};
@@ -101,6 +101,17 @@ enum RestoreCaller {
     Agent,
     /// An agent that runs a team's request, and impersonates this ServiceAccount.
     Team { account: String },
+}
+
+impl KubeOptions {
+    const fn is_for_team(&self) -> bool {
+        matches!(self.caller, RestoreCaller::Team { .. })
+    }
+
+    /// Returns the wording of a hint for the caller. A team has fields instead of flags.
+    fn for_reader<T>(&self, cli: T, team: T) -> T {
+        if self.is_for_team() { team } else { cli }
+    }
 }
 
 impl RestoreTarget for KubernetesTarget {
@@ -263,12 +274,12 @@ impl TargetRestore for KubernetesRestore<'_> {
     }
 
     fn warnings(&self) -> Vec<String> {
-        let is_key_secret =
-            |object: &&plan::PlannedObject| object.reason == planner::agent_secrets::PERSONAL_KEY;
-        let skipped = self.plan.objects.iter().filter(is_key_secret);
-        skipped
-            .map(|secret| format!("{} is not restored: {}", secret.path, secret.reason))
-            .chain(self.plan.own_releases.warnings.iter().cloned())
+        self.plan
+            .own_releases
+            .warnings
+            .iter()
+            .chain(&self.plan.release_warnings)
+            .cloned()
             .chain(self.plan.warnings.iter().cloned())
             .chain(self.plan.validation.warnings.iter().cloned())
             .chain(self.cluster_key_note("will be"))
@@ -380,7 +391,7 @@ impl TargetRestore for KubernetesRestore<'_> {
             // There is nothing to compare if the plan was not applied.
             let Some(applied) = self.applied.take() else { return Ok(TargetReport::default()) };
             let restored = applied.restored(&self.plan);
-            let (mut readiness, mut notes, mut remarks) = (None, Vec::new(), Vec::new());
+            let (mut readiness, mut notes) = (None, Vec::new());
             if let Some(timeout) = self.wait {
                 let waiter = wait::ReadinessWaiter {
                     api: &self.plan.api,
@@ -390,11 +401,14 @@ impl TargetRestore for KubernetesRestore<'_> {
                 notes = readiness_summary(
                     readiness.insert(waiter.wait(restored, timeout, &*run.progress).await),
                 );
-            } else {
-                remarks.push("Readiness was not checked. To check it, pass --wait.".to_owned());
             }
-            let mut report =
-                TargetReport { readiness, notes, remarks, ..applied.report(&self.plan) };
+            let is_readiness_unchecked = readiness.is_none();
+            let mut report = TargetReport {
+                readiness,
+                notes,
+                is_readiness_unchecked,
+                ..applied.report(&self.plan)
+            };
             if let Some(secret) =
                 self.plan.key_secret_index().map(|index| &self.plan.objects[index])
                 && report
@@ -440,8 +454,7 @@ pub enum KubeRestoreError {
     Collision { path: String },
     #[error(
         "the kubeconfig points to cluster {name:?}, which is not the cluster that was backed up (its \
-         kube-system UID is {found}, not {expected}); nothing was changed. Select another --context, or \
-         pass --into-cluster {name} to restore into this cluster"
+         kube-system UID is {found}, not {expected}); nothing was changed"
     )]
     OtherCluster {
         /// The `kube-system` UID in the backup.
@@ -453,7 +466,7 @@ pub enum KubeRestoreError {
     },
     #[error(
         "cannot verify that {name:?} is the cluster that was backed up, because {cause}; nothing was \
-         changed. If it is the right cluster, pass --into-cluster {name}"
+         changed"
     )]
     Unidentified {
         /// The target's name in the kubeconfig.
@@ -500,11 +513,15 @@ impl From<KubeRestoreError> for RestoreError {
         match error {
             KubeRestoreError::Backup(error) => Self::Backup(error),
             KubeRestoreError::NothingMatches => Self::NothingMatches,
+            KubeRestoreError::OtherCluster { ref name, .. }
+            | KubeRestoreError::Unidentified { ref name, .. } => {
+                let failure = FailureReason::OtherCluster.with_step(name);
+                Self::Target { code: error.code(), remedy: None, source: Box::new(error) }
+                    .because(failure)
+            }
             KubeRestoreError::Transform(_)
             | KubeRestoreError::NothingMoved { .. }
             | KubeRestoreError::Collision { .. }
-            | KubeRestoreError::OtherCluster { .. }
-            | KubeRestoreError::Unidentified { .. }
             | KubeRestoreError::OtherName { .. } => {
                 Self::Target { code: error.code(), remedy: None, source: Box::new(error) }
                     .with_flags()

@@ -36,6 +36,7 @@ pub(crate) async fn plan_in_namespace<'p>(
         let Some(volume) = claim.volume() else { continue };
         let volume = volumes.read(agent, &volumes.object(None, &volume)).await;
         if !volume.is_ok_and(|it| it["spec"]["claimRef"]["uid"].is_null()) {
+            plan.pending_claims.insert(claim.name.clone());
             plan.warnings.push(format!(
                 "{} stays Pending until a cluster admin reattaches its volume, by restoring it with \
                  the strongroom CLI",

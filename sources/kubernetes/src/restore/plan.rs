@@ -3,7 +3,9 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
-use backup::restore::{DATA_LOSS, MissingAgent, OmissionReason, PlannedItemView, RestoreAction};
+use backup::restore::{
+    DATA_LOSS, Failure, FailureReason, MissingAgent, OmissionReason, PlannedItemView, RestoreAction,
+};
 use serde_json::Value;
 use zeroize::Zeroizing;
 
@@ -24,6 +26,10 @@ pub struct PlannedObject {
     pub(super) ground: ActionGround,
     /// Human-readable reason for the action.
     pub(super) reason: String,
+    /// Why the object is refused, if it is.
+    pub(super) refusal: Option<Failure>,
+    /// Completes the sentence "name it ...", for the reader of the plan.
+    pub(super) how_to_name: &'static str,
     pub(super) name: ObjectName,
     /// The normalized object as it will be in the target, without its status.
     pub(super) bytes: Arc<Zeroizing<Vec<u8>>>,
@@ -118,8 +124,10 @@ pub struct KubePlan {
     /// The UID of the target's `kube-system` namespace, if the user may read it.
     pub(super) cluster_uid: Option<String>,
     pub(super) validation: KubeValidation,
-    /// Objects in the backup that are not restored. Admission controls may have to wait for them.
-    pub(super) left_out: Vec<ObjectName>,
+    /// Whether a team requested the restore.
+    pub(super) is_for_team: bool,
+    /// The PVCs that are created, but whose volume is not freed for them.
+    pub(super) pending_claims: HashSet<ObjectName>,
     /// Unselected CRDs of selected objects that already match the backup.
     pub(super) definitions: HashSet<ObjectName>,
     pub(super) waves: Vec<(KubeRestorePhase, Vec<usize>)>,
@@ -128,6 +136,8 @@ pub struct KubePlan {
     /// The Secret of the agent's cluster key, if it is created when missing.
     pub(super) key_secret: Option<ObjectName>,
     pub(super) own_releases: SkippedReleases,
+    /// Warnings about the history of Helm releases.
+    pub(super) release_warnings: Vec<String>,
     pub(super) warnings: Vec<String>,
     pub(super) deletions: Vec<PlannedDeletion>,
     pub(super) status_pauses: Vec<StatusPause>,
@@ -145,7 +155,9 @@ impl KubePlan {
             cluster: api.name().to_owned(),
             cluster_uid,
             validation: KubeValidation::default(),
-            left_out: Vec::new(),
+            is_for_team: false,
+            pending_claims: HashSet::new(),
+            release_warnings: Vec::new(),
             definitions: HashSet::new(),
             waves: Vec::new(),
             api,
@@ -261,10 +273,27 @@ impl PlannedObject {
         is_accepted
     }
 
+    /// Proposes not to restore the object, because that cannot succeed.
+    pub(super) fn refuse(&mut self, failure: impl Into<Failure>, reason: impl Into<String>) {
+        if self.propose(ActionGround::Obstacle, RestoreAction::Refused, reason) {
+            self.refusal = Some(failure.into());
+        }
+    }
+
+    /// Returns whether the object is refused because the caller may not read it.
+    pub(crate) fn is_unreadable(&self) -> bool {
+        self.action == RestoreAction::Refused
+            && self.refusal == Some(FailureReason::Forbidden.into())
+    }
+
+    /// Returns whether the restore pauses the object's operator while it runs.
+    pub(crate) fn is_paused_by_restore(&self) -> bool {
+        self.action.writes() && self.adapted.pause.as_ref().is_some_and(|it| it.is_applied)
+    }
+
     /// Proposes to skip the object although it could be restored.
     pub(super) fn skip(&mut self, ground: ActionGround, reason: &str) {
-        let reason =
-            format!("{reason}; to restore it anyway, name it as KIND/NAME or with --include");
+        let reason = format!("{reason}; to restore it anyway, name it {}", self.how_to_name);
         if self.propose(ground, RestoreAction::Skip, reason) {
             self.left_out = Some(match ground {
                 ActionGround::Terminating => OmissionReason::Ending,

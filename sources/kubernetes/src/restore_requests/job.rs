@@ -10,8 +10,8 @@ use backup::opened::OpenedBackup;
 use backup::patterns::Patterns;
 use backup::progress::NoProgress;
 use backup::restore::{
-    Fence, PlannedItemView, RestoreAction, RestoreError, RestoreItemSelection, RestoreOptions,
-    RestorePlan, RestoreRun, RestoreVerdict, TargetRestore, hold, incomplete_sources,
+    Fence, RestoreAction, RestoreError, RestoreItemSelection, RestoreOptions, RestorePlan,
+    RestoreRun, RestoreVerdict, hold, incomplete_sources,
 };
 use backup::source::{AgentBackupAccess, GuardHost};
 use backup::store::BackupSelector;
@@ -31,10 +31,10 @@ use super::backups::NamespaceBackups;
 use super::ledger::{LedgerEntry, LedgerFile};
 use super::resource::{RequestKey, RestoreSpec, is_open};
 use super::status::{Refusal, RestoreStatus};
-use crate::api::{NO_PERMISSION, RequestDescription};
+use crate::api::RequestDescription;
 use crate::objects::json_fields::text;
 use crate::objects::namespace_owner::{OWNER_ANNOTATION, owner_of};
-use crate::restore::{ObjectReference, plan_in_namespace};
+use crate::restore::{ObjectReference, PlannedObject, plan_in_namespace};
 use crate::{ApiFailure, KindCatalog, KubeApi, KubeConnection, ObjectName, ServedKinds};
 
 const TIMEOUT: Duration = Duration::from_secs(600);
@@ -75,10 +75,12 @@ impl RequestContext {
         let version = ("resourceVersion", text(&request["metadata"]["resourceVersion"]));
         key.write_status(&job.api, &status, version).await.map_err(of_api)?;
         let result = match is_interrupted {
-            true => Err(Refusal::interrupted("The request was interrupted")),
-            false => tokio::time::timeout(TIMEOUT, Box::pin(job.run(&mut status)))
-                .await
-                .unwrap_or_else(|_| Err(Refusal::interrupted("The request took over ten minutes"))),
+            true => Err(Refusal::interrupted("The request was interrupted", &status)),
+            false => {
+                tokio::time::timeout(TIMEOUT, Box::pin(job.run(&mut status))).await.unwrap_or_else(
+                    |_| Err(Refusal::interrupted("The request took over ten minutes", &status)),
+                )
+            }
         };
         job.finish(status, result).await.map_err(of_api)
     }
@@ -113,10 +115,7 @@ impl From<RestoreError> for Refusal {
                 "The backup has no objects to restore.",
             ),
             RestoreError::Unfinished { source, .. } => (*source).into(),
-            RestoreError::Fenced(cause) => {
-                tracing::warn!(cause, "stopped a restore request");
-                Self::interrupted("The request was stopped")
-            }
+
             error => Self::internal(error.code(), &error),
         }
     }
@@ -159,6 +158,9 @@ impl RequestJob<'_> {
             let latest = backups.open(BackupSelector::Newest).await?;
             let plan = self.plan(&backup, latest.as_ref(), options.clone(), status).await?;
             if spec.expires.is_none() {
+                if plan.conflicts() == 0 {
+                    status.advice = plan.preview(false).await?.advice();
+                }
                 return Ok(());
             }
             refuse_conflicts(&plan, status)?;
@@ -212,25 +214,28 @@ impl RequestJob<'_> {
             let [then, now] = [Some(backup), latest].map(|it| find(&it?.manifest().items, &key));
             then.zip(now).is_some_and(|(then, now)| then.same_content(now))
         };
-        let is_forbidden = |it: &PlannedItemView<'_>| {
-            it.action == RestoreAction::Refused && it.reason.contains(NO_PERMISSION)
-        };
+        let planned = &mut objects.plan.objects;
         let is_blind =
-            objects.planned().all(|it| is_forbidden(&it) || it.action == RestoreAction::Skip);
-        if is_blind && objects.planned().any(|it| is_forbidden(&it)) {
+            planned.iter().all(|it| it.is_unreadable() || it.action() == RestoreAction::Skip);
+        if is_blind && planned.iter().any(PlannedObject::is_unreadable) {
             let message = format!(
                 "The ServiceAccount {ACCOUNT} may not read any of the selected objects. A cluster \
                  admin allows that with a RoleBinding in this namespace."
             );
             return Err(Refusal::new("NotEnabled", Code::PermissionDenied, message));
         }
-        let is_hidden: Vec<bool> =
-            objects.planned().map(|it| is_forbidden(&it) && is_unchanged(it.path)).collect();
-        for (object, _) in objects.plan.objects.iter_mut().zip(is_hidden).filter(|it| it.1) {
+        for object in
+            planned.iter_mut().filter(|it| it.is_unreadable() && is_unchanged(it.path.as_bytes()))
+        {
             object.exclude(Some(
                 "the restore may not read it, and it is unchanged in the latest backup",
             ));
         }
+        status.pausing = planned
+            .iter()
+            .filter(|it| it.is_paused_by_restore())
+            .map(|it| it.path.clone())
+            .collect();
         if incomplete_sources(backup).iter().any(|it| it.source == self.context.source) {
             objects
                 .warn("the backup is incomplete, so objects may be missing or older than its time");
@@ -262,9 +267,17 @@ impl RequestJob<'_> {
         let run = RestoreRun {
             newest: Some(latest),
             fence: Some(self),
+            writes: status.writes.clone(),
             ..RestoreRun::with_progress(Arc::new(NoProgress))
         };
-        let outcome = plan.apply(backup, None, &run, None).await?;
+        let outcome = match plan.apply(backup, None, &run, None).await {
+            Err(error) if error.code() == Code::StaleEpoch => {
+                tracing::warn!(%error, "stopped a restore request");
+                return Err(Refusal::interrupted("The request was stopped", status));
+            }
+            outcome => outcome?,
+        };
+        status.advice = outcome.advice();
         let mut terminating = 0;
         for (part, output) in outcome.plan.parts().zip(&outcome.outputs) {
             status.set_plan(part, output.report.as_ref());
@@ -273,7 +286,10 @@ impl RequestJob<'_> {
         let message = match outcome.verdict {
             RestoreVerdict::ItemsFailed { .. } => {
                 let failed = count(status.counts.map_or(0, |it| it.failed), "object");
-                format!("Cannot restore {failed}.{}", status.example("Failed"))
+                format!(
+                    "Cannot restore {failed}.{} The other objects were restored.",
+                    status.example("Failed")
+                )
             }
             _ if terminating > 0 => format!(
                 "Skipped {} that the backup shows as being deleted. Select an earlier backup.",
@@ -306,12 +322,9 @@ impl RequestJob<'_> {
             reason,
             "finished a restore request"
         );
-        let message = match code {
-            Some(_) => "The request failed. See status.message.".to_owned(),
-            None => status.summary().unwrap_or_default(),
-        };
+
         // Clients wait for the status, so it is written last.
-        self.key.emit(&self.api, reason, &message, code.is_some()).await;
+        self.key.emit(&self.api, reason, &status.event(), code.is_some()).await;
         self.key.write_status(&self.api, &status, ("uid", request)).await
     }
 
@@ -355,7 +368,7 @@ impl Fence for RequestJob<'_> {
     }
 }
 
-fn refuse_conflicts(plan: &RestorePlan<'_>, status: &RestoreStatus) -> Result<(), Refusal> {
+fn refuse_conflicts(plan: &RestorePlan<'_>, status: &mut RestoreStatus) -> Result<(), Refusal> {
     if let Some(example) = plan.data_loss_conflicts().first() {
         let message = format!(
             "The restore would delete a volume: {example}. Omit that object from a new request, or \
@@ -366,8 +379,9 @@ fn refuse_conflicts(plan: &RestorePlan<'_>, status: &RestoreStatus) -> Result<()
     match plan.conflicts() {
         0 => Ok(()),
         conflicts => {
+            status.advice = plan.conflict_advice();
             let message = format!(
-                "The namespace has a different version of {}.{} In a new request, set spec.onConflict to overwrite or skip.",
+                "The namespace has a different version of {}.{} ",
                 count(conflicts, "object"),
                 status.example("Conflict")
             );

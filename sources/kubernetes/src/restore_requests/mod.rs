@@ -2,6 +2,7 @@
 //!
 //! One task watches the requests and queues them. Its workers run each request on a separate thread.
 
+mod advice;
 mod backups;
 mod job;
 mod ledger;

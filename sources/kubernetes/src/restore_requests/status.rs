@@ -1,33 +1,25 @@
 //! The status of a request, the only details that its namespace receives. Performs no I/O.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fmt::Display;
 
 use backup::items::secret_objects::HELM_RECORD_PREFIX;
-use backup::restore::{RestoreAction, TargetReport, TargetRestore, count_outcomes};
+use backup::restore::{
+    Advice, FailureReason, RestoreAction, TargetReport, TargetRestore, WriteLog, count_outcomes,
+};
 use backup::store::BackupInfo;
 use proto::v1::RestoreCounts;
-use proto_types::{Code, LogTime};
+use proto_types::{Code, LogTime, count};
 use serde::{Deserialize, Serialize};
 
 use super::ACCOUNT;
+use super::advice::Team;
 use crate::ObjectName;
-use crate::api::NO_PERMISSION;
 
 /// Limits that keep the status far below the size limit of an object.
 const OBJECTS_MAX: usize = 100;
 const WARNINGS_MAX: usize = 20;
 const TEXT_CHARS_MAX: usize = 1000;
-
-/// The planner's advice for the CLI, and its equivalent for a request.
-const ADVICE: [(&str, &str); 4] = [
-    ("--on-conflict overwrite", "onConflict: overwrite"),
-    ("; this needs --allow-data-loss", ""),
-    ("as KIND/NAME or with --include", "in spec.include"),
-    ("with --include", "with spec.include"),
-];
-
-const CLI_NOTE: &str = " (with the strongroom CLI, which a cluster admin can run)";
 
 /// The reason why a request failed.
 #[derive(Debug)]
@@ -50,9 +42,14 @@ impl Refusal {
         Self::new("Error", code, message)
     }
 
-    pub(super) fn interrupted(cause: &str) -> Self {
+    /// Describes a request that did not run to its end.
+    pub(super) fn interrupted(cause: &str, status: &RestoreStatus) -> Self {
+        let step = match &status.backup {
+            Some(backup) => Team { backup }.request(""),
+            None => "create a request with another spec.expires".to_owned(),
+        };
         let message = format!(
-            "{cause}, and is not resumed. To complete it, create a request with another spec.expires."
+            "{cause}, and does not continue. To complete it, and to resume any objects that it left paused, {step}."
         );
         Self::new("Interrupted", Code::Unavailable, message)
     }
@@ -73,6 +70,14 @@ pub(super) struct RestoreStatus {
     warnings: Vec<String>,
     pub(super) history: Vec<HistoryEntry>,
     conditions: Vec<serde_json::Value>,
+    /// The paths of the objects that are paused while the restore runs.
+    #[serde(skip)]
+    pub(super) pausing: HashSet<String>,
+    #[serde(skip)]
+    pub(super) writes: WriteLog,
+    /// The next steps for the objects that fail or conflict.
+    #[serde(skip)]
+    pub(super) advice: Advice,
 }
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -121,14 +126,8 @@ pub(super) fn reference(path: &[u8]) -> String {
     format!("{}{separator}{}/{name}", kind.kind.to_lowercase(), kind.group)
 }
 
-/// Adapts a text of the planner, which is written for the CLI.
-fn for_team(text: &str) -> String {
-    let text = ADVICE.iter().fold(text.to_owned(), |text, (flag, field)| text.replace(flag, field));
-    let mut text: String = text.chars().take(TEXT_CHARS_MAX).collect();
-    if text.contains(" --") {
-        text += CLI_NOTE;
-    }
-    text
+fn shortened(text: &str) -> String {
+    text.chars().take(TEXT_CHARS_MAX).collect()
 }
 
 impl RestoreStatus {
@@ -155,7 +154,7 @@ impl RestoreStatus {
         let object = |path: &[u8], action: &str, message: &str| ObjectStatus {
             name: reference(path),
             action: action.to_owned(),
-            message: for_team(message),
+            message: shortened(message),
         };
         let mut objects = Vec::new();
         for item in plan.planned() {
@@ -181,12 +180,10 @@ impl RestoreStatus {
         objects.truncate(OBJECTS_MAX);
         let omitted = (omitted > 0).then(|| format!("status.objects omits {omitted} more objects"));
         let notes = report.iter().flat_map(|it| it.missing_data.iter().chain(&it.notes)).cloned();
-        // A request cannot free a volume for its PVC.
-        let is_pending = plan.warnings().iter().any(|it| it.contains("stays Pending"));
-        let notes = notes.filter(|it| !is_pending || !it.contains("reattached to"));
+
         let warnings = omitted.into_iter().chain(notes).chain(plan.unvalidated_reason());
         let warnings = warnings.chain(plan.warnings()).take(WARNINGS_MAX);
-        (self.objects, self.warnings) = (objects, warnings.map(|it| for_team(&it)).collect());
+        (self.objects, self.warnings) = (objects, warnings.map(|it| shortened(&it)).collect());
     }
 
     /// Returns the counts as a sentence, if there is a plan.
@@ -215,13 +212,42 @@ impl RestoreStatus {
         let Some(it) = self.objects.iter().find(|it| it.action == action) else {
             return String::new();
         };
-        let advice = match it.message.contains(NO_PERMISSION) {
-            true => format!(
-                " A restore has the permissions of this namespace's ServiceAccount {ACCOUNT}."
-            ),
-            false => String::new(),
+        format!(" For example, {}: {}.", it.name, it.message)
+    }
+
+    /// Returns the advice as sentences.
+    fn next_steps(&self) -> Vec<String> {
+        let steps =
+            self.advice.render(&Team { backup: self.backup.as_deref().unwrap_or_default() });
+        let sentence = |step: &str| {
+            let mut letters = step.chars();
+            letters
+                .next()
+                .into_iter()
+                .flat_map(char::to_uppercase)
+                .chain(letters)
+                .chain(['.'])
+                .collect()
         };
-        format!(" For example, {}: {}.{advice}", it.name, it.message)
+        let account =
+            format!("A restore has the permissions of this namespace's ServiceAccount {ACCOUNT}.");
+        let account = self.advice.reasons().contains(&FailureReason::Forbidden).then_some(account);
+        account.into_iter().chain(steps.lines().map(sentence)).collect()
+    }
+
+    /// Returns the message of the Event for a finished request. It names no object. It is all that
+    /// remains of a request that was deleted, so it repeats the steps after an interruption.
+    pub(super) fn event(&self) -> String {
+        let writes = self.writes.snapshot();
+        let paused = writes.items().filter(|(_, item)| self.pausing.contains(&item.path)).count();
+        match (self.phase.as_str(), self.reason.as_str()) {
+            (_, "Interrupted") if paused > 0 => {
+                format!("{} may still be paused. {}", count(paused as u64, "object"), self.message)
+            }
+            (_, "Interrupted") => self.message.clone(),
+            ("Failed", _) => "The request failed. See status.message.".to_owned(),
+            _ => self.summary().unwrap_or_default(),
+        }
     }
 
     /// Sets the final phase.
@@ -234,8 +260,9 @@ impl RestoreStatus {
         (self.phase, self.reason) = (phase.to_owned(), reason.to_owned());
         let mut sentences = vec![match result {
             Ok(()) => self.summary().unwrap_or_default(),
-            Err(refusal) => for_team(&refusal.message.replace(CLI_NOTE, "")),
+            Err(refusal) => refusal.message.clone(),
         }];
+        sentences.extend(self.next_steps());
         if !self.warnings.is_empty() {
             sentences.push("See status.warnings.".to_owned());
         }

@@ -3,7 +3,7 @@
 
 use std::cell::Cell;
 
-use backup::restore::RestoreError;
+use backup::restore::{FailureReason, RestoreError};
 use neuvector_format::{ADVISORY, ApiKey, NeuVectorVersion, StoreSecret};
 use proto_types::Code;
 use source_http::{ServerEndpoint, SnapshotAttemptError, refusal};
@@ -161,10 +161,14 @@ impl<'t> NeuVectorConnection<'t> {
                 };
                 let message = format!(
                     "{problem}; nothing was changed. NeuVector's vendor advises against this \
-                     restore: {OTHER_CLUSTER_WARNING}. To restore anyway, pass --into-cluster {name}"
+                     restore: {OTHER_CLUSTER_WARNING}. A rebuilt cluster also counts as another one"
                 );
-                let remedy = "a rebuilt cluster also counts as a different cluster";
-                return Err(refusal(Code::WrongCluster, message, remedy).with_flags());
+                let error = RestoreError::Target {
+                    code: Code::WrongCluster,
+                    remedy: None,
+                    source: message.into(),
+                };
+                return Err(error.because(FailureReason::OtherCluster.with_step(name)));
             }
             _ => {}
         }

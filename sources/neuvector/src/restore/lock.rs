@@ -156,6 +156,14 @@ impl TargetRestore for ExclusiveRestore<'_> {
         self.inner.warnings().into_iter().chain(self.lock.warning.get().cloned()).collect()
     }
 
+    fn is_indivisible(&self) -> bool {
+        self.inner.is_indivisible()
+    }
+
+    fn is_reversible(&self) -> bool {
+        self.inner.is_reversible()
+    }
+
     fn history_request(&self) -> Option<HistoryItemFilter> {
         self.inner.history_request()
     }

@@ -4,8 +4,9 @@
 use std::collections::BTreeMap;
 
 use backup::restore::{
-    ItemDifference, ItemOutcome, ItemReport, JournalRecord, PlannedItemView, RestoreAction,
-    RestoreError, RestoreRun, RestoreStep, ReviewedState, SafetyCopy, TargetReport, TargetRestore,
+    FailureReason, ItemDifference, ItemOutcome, ItemReport, JournalRecord, PlannedItemView,
+    RestoreAction, RestoreError, RestoreRun, RestoreStep, ReviewedState, SafetyCopy, TargetReport,
+    TargetRestore,
 };
 use neuvector_format::{
     EncryptedField, Export, FieldDecryptError, FieldEncryption, InclusionReason, KeyComparison,
@@ -171,6 +172,7 @@ fn line(
                 RestoreAction::Refused,
                 format!("field {} is unusable: {undecrypted}", field.pointer),
             );
+            line.refusal = FailureReason::Unrestorable;
         }
         _ if piece.target != piece.key => {
             line.reason = format!("was {}, but another rule now has that ID", piece.key);
@@ -322,7 +324,13 @@ impl TargetRestore for PartialNeuVectorRestore<'_> {
     }
 
     fn warnings(&self) -> Vec<String> {
-        self.warnings.clone()
+        let creates = self.lines.iter().any(|line| line.action == RestoreAction::Create);
+        let warning = "an undo cannot delete the items that this restore creates; only NeuVector's console can";
+        self.warnings.iter().cloned().chain(creates.then(|| warning.to_owned())).collect()
+    }
+
+    fn is_reversible(&self) -> bool {
+        self.lines.iter().any(|line| line.action == RestoreAction::Overwrite)
     }
 
     fn logs_writes(&self) -> bool {

@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use backup::restore::{
-    ConflictPolicy, ItemOutcome, ItemReport, RestoreAction, WriteLog, WriteResult,
+    ConflictPolicy, FailureReason, ItemOutcome, ItemReport, RestoreAction, WriteLog, WriteResult,
 };
 use serde_json::{Value, json};
-use source_http::{BackedUpSource, ServerError, ServerPlanEntry};
+use source_http::{BackedUpSource, ServerError, ServerPlanEntry, WriteFailure};
 use vault_format::vault::{
     ConfigFields, ConfigItem, ConfigItemKind, IdentityAlias, config_changes, normalize_role,
 };
@@ -32,7 +32,7 @@ struct LiveConfigItem {
 
 pub(super) struct PlannedConfigItem {
     pub(super) line: ServerPlanEntry,
-    pub(super) failure: Option<String>,
+    pub(super) failure: Option<WriteFailure>,
     pub(super) item: ConfigItem,
     live: Option<LiveConfigItem>,
 }
@@ -316,7 +316,7 @@ impl PlannedConfigItem {
         let (line, live) = match decide.await {
             Err(error) if error.is_forbidden() => {
                 let cause = "the token lacks read permission on this item, sys/auth or identity/";
-                (line(RestoreAction::Refused, cause), None)
+                (line(RestoreAction::Refused, cause).because(FailureReason::Forbidden), None)
             }
             Err(error) if kv::is_damaged(&error) => {
                 (line(RestoreAction::Refused, kv::DAMAGED), None)
@@ -349,7 +349,7 @@ impl PlannedConfigItem {
     pub(super) async fn verify(&self, vault: &KvClient) -> (ItemReport, bool) {
         let Self { line, item, .. } = self;
         if let Some(failure) = &self.failure {
-            return (line.report_with(ItemOutcome::Failed, failure), false);
+            return (line.report_failure(failure), false);
         }
         if !line.action.writes() && line.action != RestoreAction::Unchanged {
             return (line.as_planned(), false);
@@ -381,7 +381,7 @@ pub(super) async fn apply(vault: &KvClient, all: &mut [PlannedConfigItem], log: 
             now.as_ref().map(|of| &of.fields) == one.live.as_ref().map(|of| &of.fields)
         };
         one.failure = match client.read().await {
-            Ok(now) if !is_as_planned(&now) => Some(MODIFIED.to_owned()),
+            Ok(now) if !is_as_planned(&now) => Some(kv::KvWriteError::Modified.into()),
             Ok(now) => {
                 let path = one.line.path.as_bytes();
                 log.begin(path);
@@ -391,18 +391,15 @@ pub(super) async fn apply(vault: &KvClient, all: &mut [PlannedConfigItem], log: 
                     Err(error) if error.is_rejection() => log.finish(path, WriteResult::Unchanged),
                     Err(_) => {}
                 }
-                result.err().map(|error| error.to_string())
+                result.err().map(Into::into)
             }
-            Err(error) => Some(error.to_string()),
+            Err(error) => Some(error.into()),
         };
     }
     for one in all.iter_mut().filter(|one| one.line.action.writes() && one.failure.is_none()) {
         if one.client(vault).is_identity() {
             one.failure = one.client(vault).link().await.err().map(|error| {
-                format!(
-                    "cannot restore its aliases and memberships: {error}; repeat the restore with \
-                     --on-conflict overwrite"
-                )
+                WriteFailure::from(error).during("cannot restore its aliases and memberships")
             });
         }
     }

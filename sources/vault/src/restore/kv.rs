@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use backon::{ConstantBuilder, Retryable};
+use backup::restore::FailureReason;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
-use source_http::{ServerClient, ServerError, ServerResponse, Token};
+use source_http::{ServerClient, ServerError, ServerResponse, Token, WriteFailure};
 use vault_format::vault::{ConfigFields, KvSecret, KvSettings, VaultMount, config_changes};
 
 use super::decide::{KvWrite, LiveKvSecret, REPLAY_MARKER};
@@ -31,6 +32,17 @@ pub(super) enum KvWriteError {
     Modified,
     #[error(transparent)]
     Server(#[from] ServerError),
+}
+
+impl From<KvWriteError> for WriteFailure {
+    fn from(error: KvWriteError) -> Self {
+        match error {
+            KvWriteError::Modified => {
+                Self { reason: FailureReason::Changed, note: error.to_string() }
+            }
+            KvWriteError::Server(error) => error.into(),
+        }
+    }
 }
 
 /// The live state of a mount path from the backup.

@@ -5,9 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use backup::restore::{
-    ItemDifference, ItemOutcome, ItemReport, JournalRecord, OmissionReason, PlannedItemView,
-    RestoreAction, RestoreError, RestoreRun, RestoreStep, ReviewedState, SafetyCopy, SafetyFile,
-    TargetReport, TargetRestore, WriteLog, WriteResult,
+    FailureReason, ItemDifference, ItemOutcome, ItemReport, JournalRecord, OmissionReason,
+    PlannedItemView, RestoreAction, RestoreError, RestoreRun, RestoreStep, ReviewedState,
+    SafetyCopy, SafetyFile, TargetReport, TargetRestore, WriteLog, WriteResult,
 };
 use backup::text::escape::plain;
 use futures::future::LocalBoxFuture;
@@ -16,8 +16,8 @@ use proto_types::Code;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use source_http::{
-    BackedUpSource, KEYS, ServerError, ServerPlanEntry, SnapshotSource, blocking, refusal,
-    unusable_snapshot,
+    BackedUpSource, KEYS, ServerError, ServerPlanEntry, SnapshotSource, WriteFailure, blocking,
+    refusal, unusable_snapshot,
 };
 use vault_format::vault::{
     ConfigItem, ConfigItemKind, DamagedEntry, KvSecret, KvSecretVersion, KvSettings,
@@ -28,7 +28,7 @@ use zeroize::Zeroizing;
 use super::config_items::{self, PlannedConfigItem};
 use super::connection::{VaultConnection, is_same_vault};
 use super::decide::{KvWrite, LiveKvSecret, SecretRestoreDecision, decide};
-use super::kv::{self, KvClient, KvSecretLocation, KvWriteError, LiveMountState, MODIFIED};
+use super::kv::{self, KvClient, KvSecretLocation, KvWriteError, LiveMountState};
 use super::{KIND, VaultTarget, unsupported};
 use crate::{api, records};
 
@@ -57,7 +57,7 @@ struct PlannedSecret {
     place: KvSecretLocation,
     live: LiveKvSecret,
     decision: SecretRestoreDecision,
-    failure: Option<String>,
+    failure: Option<WriteFailure>,
 }
 
 pub(super) struct VaultSecretsRestore<'p> {
@@ -71,7 +71,7 @@ pub(super) struct VaultSecretsRestore<'p> {
     mounts: Vec<VaultMount>,
     /// Plan lines for mounts to create and mounts that cannot be restored individually, each with
     /// the error if creation failed.
-    lines: Vec<(ServerPlanEntry, Option<String>)>,
+    lines: Vec<(ServerPlanEntry, Option<WriteFailure>)>,
     secrets: Vec<PlannedSecret>,
     config_items: Vec<PlannedConfigItem>,
     warning: Option<String>,
@@ -128,6 +128,7 @@ async fn read_selected_secrets(
     let line = |entry: &DamagedEntry| {
         let path = entry.path.clone().unwrap_or_else(|| entry.to_string());
         ServerPlanEntry::new(&path, "secret", RestoreAction::Refused, reason)
+            .because(FailureReason::Unrestorable)
     };
     let damaged = wanted.into_iter().map(line).collect();
     let warning = (!others.is_empty()).then(|| {
@@ -238,18 +239,28 @@ pub(super) async fn plan<'p>(
             Some(LiveMountState::Engine { .. }) => match kv.read(&place).await {
                 Ok(now) => live = now,
                 Err(error) if error.is_forbidden() => {
-                    unfit = Some("the token lacks read permission".to_owned())
+                    unfit = Some((
+                        FailureReason::Forbidden,
+                        "the token lacks read permission".to_owned(),
+                    ))
                 }
-                Err(error) if kv::is_damaged(&error) => unfit = Some(kv::DAMAGED.to_owned()),
+                Err(error) if kv::is_damaged(&error) => {
+                    unfit = Some((FailureReason::Blocked, kv::DAMAGED.to_owned()))
+                }
                 Err(error) => return Err(error),
             },
-            Some(LiveMountState::Unfit(cause)) => unfit = Some(cause.clone()),
+            Some(LiveMountState::Unfit(cause)) => {
+                unfit = Some((FailureReason::Blocked, cause.clone()))
+            }
             Some(LiveMountState::Nothing) | None => {}
         }
         let mut decision = decide((&path, &secret), version, &live, is_versioned, policy);
-        if let Some(cause) = unfit.filter(|_| decision.line.left_out.is_none()) {
-            (decision.line, decision.writes) =
-                (ServerPlanEntry::new(&path, "secret", RestoreAction::Refused, &cause), Vec::new());
+        if let Some((reason, cause)) = unfit.filter(|_| decision.line.left_out.is_none()) {
+            (decision.line, decision.writes) = (
+                ServerPlanEntry::new(&path, "secret", RestoreAction::Refused, &cause)
+                    .because(reason),
+                Vec::new(),
+            );
         }
         Ok(PlannedSecret { secret, place, live, decision, failure: None })
     };
@@ -378,22 +389,23 @@ impl VaultSecretsRestore<'_> {
             .chain(self.config_items.iter().map(|one| &one.line))
     }
 
-    async fn write(&self, one: &PlannedSecret, log: &WriteLog) -> Result<(), String> {
+    async fn write(&self, one: &PlannedSecret, log: &WriteLog) -> Result<(), WriteFailure> {
         let PlannedSecret { secret, place, live, decision, .. } = one;
         let mut mounts = self.lines.iter().filter(|(line, _)| line.path == secret.mount);
         if mounts.any(|(_, failure)| failure.is_some()) {
-            return Err(format!("the mount {} could not be restored", secret.mount));
+            let note = format!("the mount {} could not be restored", secret.mount);
+            return Err(WriteFailure { reason: FailureReason::MissingDependency, note });
         }
         // An unversioned engine has no check-and-set. Reading again just before the write narrows
         // the race window.
         if !place.is_versioned {
-            let now = self.kv.read(place).await.map_err(|error| error.to_string())?;
+            let now = self.kv.read(place).await?;
             if !now.has_data(live.data.as_deref()) {
-                return Err(MODIFIED.to_owned());
+                return Err(KvWriteError::Modified.into());
             }
             // Vault reads a secret before it overwrites it.
             if now.is_damaged {
-                self.kv.delete_path(&place.api_path("data")).await.map_err(|it| it.to_string())?;
+                self.kv.delete_path(&place.api_path("data")).await?;
             }
         }
         let is_replay = decision.oldest.is_some();
@@ -414,20 +426,15 @@ impl VaultSecretsRestore<'_> {
                         && secret.current > 1
                         && (*version > 1 || !error.is_forbidden()) =>
                 {
-                    return Err(format!(
-                        "cannot write version {version} of {}, so Vault may now serve an outdated \
-                         value: {error}; repeat the restore, with --on-conflict overwrite if it \
-                         reports a conflict",
-                        secret.current
-                    ));
+                    return Err(WriteFailure::from(error).during(&format!(
+ "cannot write version {version} of {}, so Vault may now serve an outdated value", secret.current)));
                 }
                 (Err(KvWriteError::Server(error)), KvWrite::Meanwhile(_)) => {
-                    return Err(format!(
-                        "cannot write the metadata, so the secret may be missing or outdated: \
-                         {error}; repeat the restore"
+                    return Err(WriteFailure::from(error).during(
+                        "cannot write the metadata, so the secret may be missing or outdated",
                     ));
                 }
-                (Err(error), _) => return Err(error.to_string()),
+                (Err(error), _) => return Err(error.into()),
             }
         }
         Ok(())
@@ -436,10 +443,10 @@ impl VaultSecretsRestore<'_> {
     /// Returns a mount's report. A recreated mount is read back.
     async fn verify_mount(
         &self,
-        (line, failure): &(ServerPlanEntry, Option<String>),
+        (line, failure): &(ServerPlanEntry, Option<WriteFailure>),
     ) -> ItemReport {
         if let Some(failure) = failure {
-            return line.report_with(ItemOutcome::Failed, failure);
+            return line.report_failure(failure);
         }
         let mount = self.mounts.iter().find(|mount| mount.path == line.path);
         let Some(mount) = mount.filter(|_| line.action.writes()) else { return line.as_planned() };
@@ -457,7 +464,7 @@ impl VaultSecretsRestore<'_> {
     async fn verify_secret(&self, one: &PlannedSecret) -> (ItemReport, bool) {
         let line = &one.decision.line;
         if let Some(failure) = &one.failure {
-            return (line.report_with(ItemOutcome::Failed, failure), false);
+            return (line.report_failure(failure), false);
         }
         if !line.action.writes() && line.action != RestoreAction::Unchanged {
             return (line.as_planned(), false);
@@ -584,7 +591,7 @@ impl TargetRestore for VaultSecretsRestore<'_> {
             for (line, failure) in self.lines.iter_mut().filter(|(line, _)| line.action.writes()) {
                 for mount in self.mounts.iter().filter(|mount| mount.path == line.path) {
                     run.writes.begin(line.path.as_bytes());
-                    *failure = self.kv.mount(mount).await.err().map(|error| error.to_string());
+                    *failure = self.kv.mount(mount).await.err().map(Into::into);
                     if failure.is_none() {
                         run.writes.finish(line.path.as_bytes(), WriteResult::Written);
                     }

@@ -359,12 +359,7 @@ mod tests {
     use super::*;
 
     fn check_items(outcomes: &[ItemOutcome]) -> Result<(), AutoRestoreError> {
-        let item = |&outcome: &ItemOutcome| ItemReport {
-            path: "core/ConfigMap/nv/rules".to_owned(),
-            outcome,
-            note: String::new(),
-            wave: 0,
-        };
+        let item = |&outcome: &ItemOutcome| ItemReport::new("core/ConfigMap/nv/rules", outcome, "");
         let items = outcomes.iter().map(item).collect();
         let report = TargetReport { items, ..TargetReport::default() };
         let failure = report.problem().map(|code| RestoreVerdict::ItemsFailed { target: 0, code });

@@ -16,8 +16,8 @@ use crate::api::list::{ListEvent, ListSelector, Lister};
 use crate::api::{ApiFailure, KubeApi};
 use crate::objects::{json_fields, managed_fields, normalize, operator_rules, run_detection};
 use crate::restore::plan::{LiveObject, PlannedObject};
-use crate::restore::rules::assigned_fields;
 use crate::restore::rules::decide::{LiveObjectState, differing_fields};
+use crate::restore::rules::{assigned_fields, legacy_addresses};
 use crate::restore::tokens;
 
 /// Maximum number of objects of a kind to fetch individually. Larger sets are listed.
@@ -156,6 +156,29 @@ impl ObjectObservation {
         waits_for: Vec::new(),
     };
 
+    /// Describes an object that no longer matches `expected`. `written` is its UID, if the restore
+    /// wrote it.
+    pub(crate) fn describe_change(
+        &self,
+        expected: &PlannedObject,
+        written: Option<&str>,
+    ) -> String {
+        let (state, change) = match (&self.live, self.found) {
+            (Some(live), _) => (
+                format!("it differs in {}", live.differing_fields(expected).join(", ")),
+                if written == Some(&live.uid) { "changed" } else { "replaced" },
+            ),
+            (None, LiveObjectState::Ending) => ("it is being deleted".to_owned(), "deleted"),
+            (None, _) => ("it no longer exists".to_owned(), "deleted"),
+        };
+        match written {
+            Some(_) => format!(
+                "{state}, because a controller or webhook in the cluster {change} what the restore wrote"
+            ),
+            None => state,
+        }
+    }
+
     pub(crate) fn of(kind: &ServedKind, mut existing: Value, wanted: &PlannedObject) -> Self {
         if wanted.target.needs_new_token {
             tokens::remove_generated_keys(&mut existing);
@@ -184,6 +207,11 @@ impl ObjectObservation {
         let is_same = || {
             is_it(&status::with_inline_status(kind, wanted))
                 || wanted.target.with_defaults.as_ref().is_some_and(|wanted| is_it(wanted))
+                || {
+                    let mut value = wanted.value();
+                    !legacy_addresses::canonicalize(&kind.name, &mut value).is_empty()
+                        && is_it(&normalize::encode(&value))
+                }
         };
         let (found, live) = match is_ending {
             true => (LiveObjectState::Ending, None),

@@ -3,10 +3,13 @@
 use std::collections::{BTreeMap, HashSet};
 
 use ::kube::api::{DeleteParams, Preconditions, Request};
-use backup::restore::{ExtraItem, ItemOutcome, ItemReport, RestoreAction, TargetReport};
+use backup::restore::{
+    ExtraItem, Failure, FailureReason, ItemOutcome, ItemReport, RestoreAction, TargetReport,
+};
 use futures::{StreamExt, stream};
 use serde_json::Value;
 
+use super::rejections::{classify, describe_failure};
 use super::writer::CONFLICTS_MAX;
 use super::{AppliedPlan, ObjectResult};
 use crate::KubeSelectionPolicy;
@@ -67,12 +70,21 @@ impl PlannedDeletion {
 
     /// Returns the target-independent view of this deletion.
     pub(crate) fn view(&self) -> ExtraItem {
-        ExtraItem { path: self.name.to_string(), is_deleted: true, reason: self.reason.clone() }
+        ExtraItem {
+            path: self.name.to_string(),
+            is_deleted: true,
+            reason: self.reason.clone(),
+            is_prunable: false,
+        }
     }
 
     /// Deletes the object if it has the planned UID and content. A changed status is not a change.
     /// With `dry_run`, the server only validates the request. Returns the reason for a failure.
-    pub(crate) async fn delete(&self, api: &KubeApi, dry_run: bool) -> Result<(), String> {
+    pub(crate) async fn delete(
+        &self,
+        api: &KubeApi,
+        dry_run: bool,
+    ) -> Result<(), (Failure, String)> {
         let namespace = self.name.namespace.as_deref();
         let (url, operation) =
             (self.kind.url(namespace), self.kind.describe_request("delete", namespace));
@@ -91,7 +103,12 @@ impl PlannedDeletion {
             let now = match now {
                 Ok(now) => now,
                 Err(ApiFailure::NotFound) => return Ok(()),
-                Err(failure) => return Err(format!("it could not be deleted: {failure}")),
+                Err(failure) => {
+                    return Err((
+                        classify(&failure),
+                        format!("it could not be deleted: {}", describe_failure(&failure)),
+                    ));
+                }
             };
             let now = LiveObject::of(&self.kind, now);
             if now.uid != self.live.uid || now.bytes != self.live.bytes {
@@ -99,7 +116,8 @@ impl PlannedDeletion {
             }
             version = now.version;
         }
-        Err("it changed after the restore was planned, and was not deleted".to_owned())
+        let note = "it changed after the restore was planned, and was not deleted";
+        Err((FailureReason::Changed.into(), note.to_owned()))
     }
 }
 
@@ -124,7 +142,7 @@ impl DeletionResults {
         while let Some((deletion, result)) = results.next().await {
             match result {
                 Ok(()) => self.deleted.push(deletion.name.to_string()),
-                Err(note) => self.fail(deletion, note),
+                Err((failure, note)) => self.fail(deletion, failure, note),
             }
         }
     }
@@ -152,22 +170,29 @@ impl DeletionResults {
                 }
             };
             let due = plan.deletions.iter().filter(|deletion| deletion.time == time);
-            due.for_each(|deletion| self.fail(deletion, note.to_owned()));
+            due.for_each(|deletion| {
+                self.fail(deletion, FailureReason::DeletionPostponed, note.to_owned())
+            });
         }
         let deleted: HashSet<String> = self.deleted.iter().cloned().collect();
         for deletion in plan.deletions.iter().filter(|deletion| deletion.is_indirect()) {
             match deletion.is_caused(plan, done, &deleted) {
                 true => self.deleted.push(deletion.name.to_string()),
-                false => self.fail(deletion, format!("{} is unchanged", deletion.causes[0])),
+                false => self.fail(
+                    deletion,
+                    FailureReason::DeletionPostponed,
+                    format!("{} is unchanged", deletion.causes[0]),
+                ),
             }
         }
     }
 
     /// Records that an object was not deleted.
-    fn fail(&mut self, deletion: &PlannedDeletion, note: String) {
-        let (path, outcome) = (deletion.name.to_string(), ItemOutcome::Failed);
+    fn fail(&mut self, deletion: &PlannedDeletion, failure: impl Into<Failure>, note: String) {
+        let report =
+            ItemReport::new(deletion.name.to_string(), ItemOutcome::Failed, note).because(failure);
         // The last wave, so that a failed write is reported as the cause.
-        self.failed.push(ItemReport { path, outcome, note, wave: usize::MAX });
+        self.failed.push(ItemReport { wave: usize::MAX, ..report });
     }
 
     /// Adds the failures to the report's items, and the deleted paths to its details.

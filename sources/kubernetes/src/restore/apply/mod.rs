@@ -18,35 +18,37 @@ pub(crate) mod server_defaults;
 pub(crate) mod status;
 pub(crate) mod validation;
 mod volume_data;
+mod withheld;
 mod write_log;
 mod writer;
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use backup::progress::{Phase as Shown, ProgressEvent};
 use backup::restore::{
-    ConflictPolicy, ItemOutcome, ItemReport, RestoreAction, RestoreError, RestoreRun, TargetReport,
+    ConflictPolicy, Failure, FailureReason, ItemOutcome, ItemReport, RestoreAction, RestoreError,
+    RestoreRun, TargetReport,
 };
 use futures::{StreamExt, stream};
 use serde_json::Value;
 use tokio::sync::{Mutex, RwLock, Semaphore};
 use zeroize::Zeroizing;
 
-use self::admission::MissingObjects;
 use self::compare::{ObjectObservation, owner_uids};
 use self::deletions::DeletionResults;
 use self::prerequisites::EarlierWrites;
 use self::recreate::Dependent;
-use self::rejections::{describe_failure, explain, is_immutable};
+use self::rejections::{classify, describe_failure, explain, is_immutable};
 use super::plan::{DeletionTime, KubePlan, PlannedObject, served};
 
 use self::validation::{PlainDataResults, Prediction};
+use self::withheld::MissingObjects;
 use self::writer::KubeObjectWriter;
 use crate::api::kinds::{ServedKind, ServedKinds};
-use crate::api::{ApiFailure, KubeApi, NO_PERMISSION};
+use crate::api::{ApiFailure, KubeApi};
 use crate::objects::name::ObjectName;
 use crate::objects::{json_fields, normalize};
 use crate::restore::rules::decide::LiveObjectState;
@@ -125,10 +127,10 @@ pub(super) async fn apply(
             .map(|index| {
                 let (work, object) = (&work, &plan.objects[index]);
                 let missing = missing.as_ref().filter(|_| object.action.writes());
-                let waits = missing.and_then(|missing| missing.postpone_reason(object));
+                let withheld = missing.and_then(|missing| missing.withhold(object));
                 async move {
-                    let done = match waits {
-                        Some(reason) => ObjectResult::postponed(&reason),
+                    let done = match withheld {
+                        Some(result) => result,
                         None => work.restore_object(object).await,
                     };
                     (index, done)
@@ -185,22 +187,23 @@ impl AppliedPlan {
     pub(super) fn report(mut self, plan: &KubePlan) -> TargetReport {
         let waves = plan.wave_of_each();
         let mut report = TargetReport { compared: self.compared, ..TargetReport::default() };
-        let waiting = self.done.iter().filter(|(_, result)| result.waits);
+        let waiting =
+            self.done.iter().filter(|(_, it)| it.reason() == Some(FailureReason::ControlWithheld));
         let waiting: Vec<String> =
             waiting.map(|(index, _)| plan.objects[*index].backup_path()).collect();
         for (index, object) in plan.objects.iter().enumerate() {
             let Some(done) = self.done.remove(&index) else { continue };
-            let ObjectResult { outcome, note, lacks, expected, .. } = done;
+            let ObjectResult { outcome, note, failure, lacks, expected, .. } = done;
             let notes = Some(note).filter(|note| !note.is_empty()).into_iter().chain(lacks);
             let notes = notes.chain(object.backup.left_behind.iter().cloned());
             let note = notes.collect::<Vec<_>>().join("; ");
             let path = object.path.clone();
             report.bytes_written += expected.map_or(0, |(_, bytes)| bytes.len() as u64);
-            report.items.push(ItemReport { path, outcome, note, wave: waves[index] });
+            report.items.push(ItemReport { path, outcome, note, failure, wave: waves[index] });
         }
         volume_data::add_to(&mut report, plan);
         self.deletions.add_to(&mut report);
-        report.advice = advice(&report, &waiting);
+
         if !waiting.is_empty() {
             report.details.insert("waiting".to_owned(), waiting.into());
         }
@@ -208,43 +211,16 @@ impl AppliedPlan {
     }
 }
 
-/// Returns troubleshooting advice for objects that were not restored.
-fn advice(report: &TargetReport, waiting: &[String]) -> Vec<String> {
-    let mut advice = Vec::new();
-    if !waiting.is_empty() {
-        let names: String = waiting.iter().map(|name| format!(" --include {name}")).collect();
-        advice.push(format!(
-            "to restore the postponed admission controls without waiting for other objects, run the \
-             restore with{names}"
-        ));
-    }
-    let forbidden = report.items.iter().filter(|item| item.outcome == ItemOutcome::Failed);
-    let forbidden = forbidden.filter(|item| item.note.contains(NO_PERMISSION));
-    let kinds: BTreeSet<_> =
-        forbidden.filter_map(|item| Some(ObjectName::parse(item.path.as_bytes())?.kind)).collect();
-    if !kinds.is_empty() {
-        let flags: String = kinds.iter().map(|kind| format!(" --exclude '{kind}/**'")).collect();
-        advice.push(format!(
-            "ask a cluster administrator for the missing permissions, or omit those kinds with{flags}"
-        ));
-    }
-    let is_denied = |item: &ItemReport| {
-        ["denied the request", "denied request"].iter().any(|denied| item.note.contains(denied))
-    };
-    if report.first_bad().is_some_and(is_denied) {
-        advice.push(
-            "an admission policy or webhook rejected it: ask for an exemption, or adapt the object \
-             with --transform"
-                .to_owned(),
-        );
-    }
-    advice
-}
-
 /// The result of restoring one object.
 pub(super) struct ObjectResult {
     pub(super) outcome: ItemOutcome,
     pub(super) note: String,
+    /// The reason for a bad outcome, other than a conflict.
+    pub(super) failure: Option<Failure>,
+    /// The UID that the object had after the write.
+    pub(super) uid: Option<String>,
+    /// Whether the server stored a custom resource with other content than it was sent.
+    pub(super) is_altered: bool,
     /// The expected content after the write.
     pub(super) expected: Option<(ServedKind, Arc<Zeroizing<Vec<u8>>>)>,
     /// The content that was read back, if it is not the planned one.
@@ -255,17 +231,30 @@ pub(super) struct ObjectResult {
     pub(super) lacks: Vec<String>,
     /// See [`PlannedObject::is_unfinished`].
     pub(super) is_unfinished: bool,
-    /// Whether the object's admission settings, or the whole object, are postponed until the
-    /// objects that they affect exist.
-    pub(super) waits: bool,
+
     /// Whether reverting the temporary patch has been attempted.
     pub(super) is_resumed: bool,
     pub(super) prediction: Prediction,
 }
 
 impl ObjectResult {
-    pub(super) fn failed(note: impl Into<String>) -> Self {
-        Self::new(ItemOutcome::Failed, note)
+    pub(super) fn failed(failure: impl Into<Failure>, note: impl Into<String>) -> Self {
+        Self { failure: Some(failure.into()), ..Self::new(ItemOutcome::Failed, note) }
+    }
+
+    pub(super) fn rejected(failure: &ApiFailure) -> Self {
+        Self::failed(classify(failure), describe_failure(failure))
+    }
+
+    pub(super) fn not_served() -> Self {
+        Self::failed(
+            FailureReason::MissingDependency.with_step(rejections::INSTALL_KIND),
+            "the cluster does not serve its kind",
+        )
+    }
+
+    pub(super) fn reason(&self) -> Option<FailureReason> {
+        self.failure.as_ref().map(|failure| failure.reason)
     }
 
     pub(super) fn new(outcome: ItemOutcome, note: impl Into<String>) -> Self {
@@ -277,7 +266,9 @@ impl ObjectResult {
             owners: Vec::new(),
             lacks: Vec::new(),
             is_unfinished: false,
-            waits: false,
+            failure: None,
+            uid: None,
+            is_altered: false,
             is_resumed: false,
             prediction: Prediction::default(),
         }
@@ -313,10 +304,9 @@ impl PlanExecutor<'_> {
     ) -> MissingObjects<'_> {
         self.create_schema_violating(done).await;
         self.update_owner_references(done).await;
-        let missing = MissingObjects::after(self, done).await;
-        self.finish(&missing, done).await;
+        self.finish(done).await;
         self.resume_paused(done).await;
-        missing
+        MissingObjects::after(self.plan, done)
     }
 
     async fn restore_object(&self, object: &PlannedObject) -> ObjectResult {
@@ -353,7 +343,8 @@ impl PlanExecutor<'_> {
             RestoreAction::Skip => ItemOutcome::Skipped,
             RestoreAction::Conflict | RestoreAction::Refused => ItemOutcome::Failed,
         };
-        ObjectResult::new(outcome, object.reason.clone())
+        let failure = object.refusal.clone().filter(|_| object.action == RestoreAction::Refused);
+        ObjectResult { failure, ..ObjectResult::new(outcome, object.reason.clone()) }
     }
 
     pub(super) async fn write(&self, object: &PlannedObject) -> ObjectResult {
@@ -372,9 +363,7 @@ impl PlanExecutor<'_> {
             Some(kind) => kind.clone(),
             None => match served(&*self.kinds.read().await, object) {
                 Some(kind) => kind,
-                None => {
-                    return ObjectResult::failed("the API server did not start serving its CRD");
-                }
+                None => return ObjectResult::not_served(),
             },
         };
         let mut value: Value = serde_json::from_slice(&object.bytes).unwrap_or_default();
@@ -442,9 +431,9 @@ impl PlanExecutor<'_> {
                         notes.push("it was deleted after planning, and has a new UID".to_owned());
                     }
                 }
-                if self.dry_run {
-                    lacks.extend(validation::altered_fields(&kind, &value, &written));
-                }
+                let altered = validation::altered_fields(&kind, &value, &written);
+                let is_altered = altered.is_some();
+                lacks.extend(altered.filter(|_| self.dry_run));
                 let is_unfinished = whole.is_some();
                 let mut value = whole.unwrap_or(value);
                 pause.inspect(|patch| patch.revert(&mut value));
@@ -455,7 +444,16 @@ impl PlanExecutor<'_> {
                 let bytes = if is_as_planned { object.bytes.clone() } else { Arc::new(bytes) };
                 let expected = Some((kind.clone(), bytes));
                 let done = ObjectResult::new(outcome, notes.join("; "));
-                let mut done = ObjectResult { expected, owners, lacks, is_unfinished, ..done };
+                let uid = written["metadata"]["uid"].as_str().map(str::to_owned);
+                let mut done = ObjectResult {
+                    uid,
+                    is_altered,
+                    expected,
+                    owners,
+                    lacks,
+                    is_unfinished,
+                    ..done
+                };
                 let mut existing = Some(written);
                 if outcome != ItemOutcome::Overwritten || object.target.lacks_status {
                     let metadata =
@@ -471,7 +469,7 @@ impl PlanExecutor<'_> {
                 done
             }
             Err(failure) => {
-                let mut done = ObjectResult::failed(explain(object, &failure));
+                let mut done = explain(object, &failure);
                 done.prediction.rejection = Some((outcome, failure));
                 done
             }
@@ -496,8 +494,7 @@ impl PlanExecutor<'_> {
             && failure != ApiFailure::NotFound
         {
             done.lacks.push(format!(
-                "its field managers (managedFields) could not be restored, which can cause apply conflicts: {failure}; \
-                 restore it again"
+                "its field managers (managedFields) could not be restored, which can cause apply conflicts: {failure}; once that is fixed, restore it again"
             ));
         }
     }
@@ -519,7 +516,7 @@ impl PlanExecutor<'_> {
         }
         let written = self.sender.write_status(object, kind, status, metadata).await;
         if let Err(failure) = written {
-            done.outcome = ItemOutcome::NotEqual;
+            (done.outcome, done.failure) = (ItemOutcome::NotEqual, Some(classify(&failure)));
             done.note = format!("its status could not be restored: {}", describe_failure(&failure));
         }
         true
@@ -591,31 +588,45 @@ pub(super) async fn compare(plan: &KubePlan, applied: &mut AppliedPlan) {
     )
     .await;
     for ((index, object), look) in indexes.iter().zip(&expected).zip(looks) {
+        let namespace = object.name.namespace_name().and_then(|it| done.get(&plan.index_of(&it)?));
+        let is_doomed = namespace.is_some_and(|it| it.reason() == Some(FailureReason::Terminating));
         let Some(result) = done.get_mut(index) else { continue };
-        let (outcome, difference) = match look {
+        let (outcome, reason, difference) = match look {
+            Ok(_) if is_doomed => (
+                ItemOutcome::NotEqual,
+                FailureReason::Terminating,
+                "its namespace is being deleted".to_owned(),
+            ),
             Ok(ObjectObservation { found: LiveObjectState::Same, .. }) => {
                 *compared += 1;
                 continue;
             }
-            Ok(ObjectObservation { live: Some(live), .. }) => {
-                let fields = live.differing_fields(object).join(", ");
-                (ItemOutcome::NotEqual, format!("it differs in {fields}"))
+            Ok(seen) if result.is_altered && seen.live.is_some() => {
+                let step = "restore the CRD too, or get an exemption from the mutating webhook";
+                result.failure.get_or_insert(FailureReason::Blocked.with_step(step));
+                let note = seen.describe_change(object, None)
+                    + ", because the API server dropped or changed fields";
+                (ItemOutcome::NotEqual, FailureReason::Blocked, note)
             }
-            Ok(ObjectObservation { found: LiveObjectState::Ending, .. }) => {
-                (ItemOutcome::NotEqual, "it is being deleted".to_owned())
+            Ok(seen) => {
+                let reason = match result.uid {
+                    Some(_) => FailureReason::Overridden,
+                    None => FailureReason::Changed,
+                };
+                (ItemOutcome::NotEqual, reason, seen.describe_change(object, result.uid.as_deref()))
             }
-            Ok(_) => (ItemOutcome::NotEqual, "it no longer exists".to_owned()),
             Err(failure) => {
                 let did = match result.outcome {
                     ItemOutcome::Unchanged => "it matched the backup",
                     _ => "it was written",
                 };
-                let cause = describe_failure(&failure);
-                (ItemOutcome::NotCompared, format!("{did}, but cannot be read now: {cause}"))
+                let note = format!("{did}, but cannot be read now: {}", describe_failure(&failure));
+                (ItemOutcome::NotCompared, FailureReason::Unverified, note)
             }
         };
         *compared += u64::from(outcome == ItemOutcome::NotEqual);
         result.outcome = outcome;
+        result.failure.get_or_insert(reason.into());
         let between = if result.note.is_empty() { "" } else { "; " };
         result.note = format!("{difference}{between}{}", result.note);
     }

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use backup::restore::{ItemOutcome, RestoreAction};
+use backup::restore::{FailureReason, ItemOutcome, RestoreAction};
 use futures::{StreamExt, stream};
 use serde_json::Value;
 
@@ -38,7 +38,7 @@ impl PlanExecutor<'_> {
             None => served(&*self.kinds.read().await, object),
         };
         let Some(kind) = &kind else {
-            return ObjectResult::failed("the cluster does not serve its kind");
+            return ObjectResult::not_served();
         };
         let mut again = object.clone();
         match kind.read(self.api, &object.name).await {
@@ -48,6 +48,7 @@ impl PlanExecutor<'_> {
                 let is_alike = live.is_some_and(|live| live.equals_ignoring_owners(&object.bytes));
                 if found != LiveObjectState::Same && !is_alike {
                     return ObjectResult::failed(
+                        FailureReason::Changed,
                         "it changed after the restore was planned, and was not overwritten",
                     );
                 }
@@ -57,10 +58,10 @@ impl PlanExecutor<'_> {
             Err(ApiFailure::NotFound) => {
                 (again.action, again.target.uid) = (RestoreAction::Create, None)
             }
-            Err(failure) => return ObjectResult::failed(failure.to_string()),
+            Err(failure) => return ObjectResult::rejected(&failure),
         }
         let mut done = self.write(&again).await;
-        if done.note.is_empty() || done.prediction.is_unvalidated {
+        if done.note.is_empty() || done.prediction.unvalidated_cause.is_some() {
             let cause = match (object.target.is_released, object.target.owner_uids.is_empty()) {
                 (true, _) => "its claimRef to the UID of a deleted PVC is cleared",
                 (false, true) => "its missing owner reference is added",
@@ -123,7 +124,8 @@ impl PlanExecutor<'_> {
             }
             _ => (result.outcome, result.note.clone()),
         };
-        Some(ObjectResult { outcome, note, is_unfinished: result.is_unfinished, ..named })
+        let failure = named.failure.clone().or_else(|| result.failure.clone());
+        Some(ObjectResult { outcome, note, failure, is_unfinished: result.is_unfinished, ..named })
     }
 
     /// Sets owner references to the UIDs in this cluster. Returns a note for each dropped one.

@@ -3,18 +3,21 @@
 //! The patch pauses an operator, or lets a controller record a workload's earlier revision. An annotation
 //! marks patched objects, so that the next run completes an interrupted restore.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use backup::restore::{ItemOutcome, RestoreAction};
+use backup::restore::{Failure, FailureReason, ItemOutcome, RestoreAction};
 use futures::{StreamExt, stream};
 use serde_json::{Value, json};
 
+use super::rejections::{classify, describe_failure};
+use super::withheld::{depends_on, failed_data};
 use super::writer::{CONFLICTS_MAX, merge_patch_request};
 use super::{MAX_CONCURRENT_WRITES, ObjectResult, PlanExecutor};
 use crate::api::ApiFailure;
 use crate::api::kinds::ServedKind;
 use crate::objects::json_fields::{merge_patch_between, remove_empty_metadata};
+use crate::objects::name::ObjectName;
 use crate::objects::operator_rules::status_fields;
 use crate::restore::plan::{PlannedObject, TemporaryPatch, served};
 
@@ -58,9 +61,7 @@ impl PlanExecutor<'_> {
     /// Reverts the temporary patches of the objects written since the last call, owned objects first.
     pub(crate) async fn resume_paused(&self, done: &mut BTreeMap<usize, ObjectResult>) {
         let objects = &self.plan.objects;
-        let failed = done.iter().filter(|(_, result)| result.outcome.is_bad() && !result.waits);
-        let incomplete: HashSet<_> =
-            failed.map(|(index, _)| &objects[*index].name.namespace).collect();
+        let failed = &failed_data(self.plan, done);
         let mut batches: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for (index, result) in done {
             let object = &objects[*index];
@@ -68,6 +69,7 @@ impl PlanExecutor<'_> {
                 && !matches!(result.outcome, ItemOutcome::Skipped | ItemOutcome::Failed);
             if is_pending && object.adapted.is_backed_up_paused {
                 (result.outcome, result.is_resumed) = (ItemOutcome::Failed, true);
+                result.failure = Some(FailureReason::Unrestorable.into());
                 result.lacks.push("it is still paused, because this backup was taken during an unfinished restore; to resume it, restore the backup that was used then".to_owned());
             }
             // A write can fail after its first request has paused the object.
@@ -88,15 +90,24 @@ impl PlanExecutor<'_> {
             let resumed = stream::iter(batch).for_each_concurrent(
                 MAX_CONCURRENT_WRITES,
                 |(object, patch, result)| {
-                    let is_blocked =
-                        !patch.is_rollout && !object.adapted.always_resume && incomplete.contains(&object.name.namespace);
+                    let may_wait = !patch.is_rollout && !object.adapted.always_resume;
+                    let blocker = failed
+                        .iter()
+                        .find(|other| may_wait && depends_on(object, other))
+                        .map(|it| &it.name);
                     async move {
-                        if let Err(cause) = self.resume(object, patch, is_blocked, result).await {
-                            (result.outcome, result.expected) = (ItemOutcome::Failed, None);
-                            result.lacks.push(format!(
-                                "it is still paused: {cause}; to resume it, restore the same backup again by its ID"
-                            ));
-                        }
+                        let (failure, cause): (Failure, String) =
+                            match self.resume(object, patch, blocker, result).await {
+                                Ok(None) => return,
+                                Ok(Some(blocker)) => (
+                                    FailureReason::LeftPaused.into(),
+                                    format!("it depends on {blocker}, which was not restored"),
+                                ),
+                                Err(failure) => (classify(&failure), describe_failure(&failure)),
+                            };
+                        (result.outcome, result.expected) = (ItemOutcome::Failed, None);
+                        result.failure.get_or_insert(failure);
+                        result.lacks.push(format!("it is still paused: {cause}"));
                     }
                 },
             );
@@ -104,25 +115,22 @@ impl PlanExecutor<'_> {
         }
     }
 
-    async fn resume(
+    /// Reverts an object's patch. Returns `blocker` if that keeps the object paused.
+    async fn resume<'b>(
         &self,
         object: &PlannedObject,
         patch: &TemporaryPatch,
-        is_blocked: bool,
+        blocker: Option<&'b ObjectName>,
         result: &mut ObjectResult,
-    ) -> Result<(), ApiFailure> {
+    ) -> Result<Option<&'b ObjectName>, ApiFailure> {
         if self.dry_run {
-            return self.predict_resume(object, is_blocked, result).await;
+            let stays_paused = self.predict_resume(object, blocker.is_some(), result).await;
+            return Ok(blocker.filter(|_| stays_paused));
         }
         let kind = served(&*self.kinds.read().await, object).ok_or(ApiFailure::NotFound)?;
         let mut live = kind.read(self.api, &object.name).await?;
-        if !is_patched(&live) {
-            return Ok(());
-        }
-        if is_blocked {
-            return Err(ApiFailure::Invalid(
-                "other objects in its namespace were not restored".to_owned(),
-            ));
+        if !is_patched(&live) || blocker.is_some() {
+            return Ok(blocker.filter(|_| is_patched(&live)));
         }
         let started = Instant::now();
         while patch.is_rollout && live["status"]["observedGeneration"].is_null() {
@@ -138,7 +146,8 @@ impl PlanExecutor<'_> {
             Ok(None) => self.send_patch(object, &kind, &patch.inverse).await?,
             Err(failure) => {
                 if result.outcome != ItemOutcome::Failed {
-                    result.outcome = ItemOutcome::NotEqual;
+                    (result.outcome, result.failure) =
+                        (ItemOutcome::NotEqual, Some(classify(&failure)));
                 }
                 result.lacks.push(format!(
                     "its operator will process it as changed, because its status could not be restored: {failure}"
@@ -152,7 +161,7 @@ impl PlanExecutor<'_> {
                 .push("an earlier restore had left it paused, and it was resumed".to_owned());
         }
         self.restore_field_managers(object, &kind, Some(resumed), result).await;
-        Ok(())
+        Ok(None)
     }
 
     /// Resumes an object so that its operator sees no change: the backed-up status first gets the

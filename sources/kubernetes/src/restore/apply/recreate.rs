@@ -5,10 +5,11 @@
 
 use std::sync::Arc;
 
-use backup::restore::{ConflictPolicy, RestoreAction};
+use backup::restore::{ConflictPolicy, FailureReason, RestoreAction};
 use futures::{StreamExt, stream};
 use serde_json::{Value, json};
 
+use super::rejections::classify;
 use super::writer::{CONFLICTS_MAX, merge_patch_request};
 use super::{ObjectResult, PlanExecutor};
 use crate::api::ApiFailure;
@@ -42,23 +43,21 @@ impl PlanExecutor<'_> {
         notes: &mut Vec<String>,
         message: &str,
     ) -> Result<Result<Value, ApiFailure>, ObjectResult> {
-        if self.policy != ConflictPolicy::Recreate {
-            return Err(ObjectResult::failed(format!(
-                "{message}; use --on-conflict recreate to delete and recreate it"
-            )));
-        }
         let of_others = || self.plan.recreation_obstacles.get(&object.name).cloned();
         if let Some(obstacle) =
             decide::deletion_obstacle(&kind.name, &live.value()).or_else(of_others)
         {
-            return Err(ObjectResult::failed(format!(
-                "{message}; it is not recreated, because {obstacle}"
-            )));
+            let note = format!("{message}; it is not recreated, because {obstacle}");
+            return Err(ObjectResult::failed(FailureReason::Unrestorable, note));
+        }
+        if self.policy != ConflictPolicy::Recreate {
+            return Err(ObjectResult::failed(FailureReason::Immutable, message));
         }
         if let Err(refusal) = self.sender.check_recreate(object, kind, value).await {
-            return Err(ObjectResult::failed(format!(
-                "{refusal}; the existing object was not changed"
-            )));
+            return Err(ObjectResult::failed(
+                classify(&refusal),
+                format!("{refusal}; the existing object was not changed"),
+            ));
         }
         if self.dry_run {
             return Err(self.predict_recreation(object, kind, live, message).await);
@@ -70,8 +69,13 @@ impl PlanExecutor<'_> {
             Err(failure) => return Ok(Err(failure)),
         };
         let noted = self.sender.record_dependents(&object.name, &live.uid, &made, &owned).await;
-        match self.sender.delete(object, kind, live, made).await {
-            Ok(left) => notes.extend(left),
+        match self.sender.delete(object, kind, live).await {
+            Ok(true) => notes.extend(self.sender.delete_generated(made).await),
+            Ok(false) => {
+                let note = "it was deleted for recreation but still exists: a finalizer is blocking the deletion, or \
+                            kube-controller-manager is not running";
+                return Err(ObjectResult::failed(FailureReason::Terminating, note));
+            }
             Err(failure) => return Ok(Err(failure)),
         }
         self.uids.write().await.insert(object.name.clone(), None);
@@ -108,6 +112,7 @@ impl PlanExecutor<'_> {
         // References to owners that no longer exist are dropped.
         let _ = self.resolve_owners(&object.name, &mut before).await;
         ObjectResult::failed(
+            classify(refusal),
             match self.send_with_retries(object, kind, &mut before, &mut Vec::new(), true).await {
                 Ok(made) => {
                     let uid = made["metadata"]["uid"].as_str().map(str::to_owned);

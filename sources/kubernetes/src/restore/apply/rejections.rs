@@ -3,17 +3,17 @@
 
 use std::time::{Duration, Instant};
 
-use backup::restore::RestoreAction;
+use backup::restore::{Failure, FailureReason, RestoreAction};
 use serde_json::Value;
 
-use super::PlanExecutor;
 use super::create::is_denied;
 use super::write_log::is_result_unknown;
+use super::{ObjectResult, PlanExecutor};
 use crate::api::kinds::ServedKind;
 use crate::api::{ApiFailure, NO_PERMISSION};
 use crate::objects::name::KindName;
 use crate::restore::plan::PlannedObject;
-use crate::restore::rules::assigned_fields;
+use crate::restore::rules::{assigned_fields, legacy_addresses};
 
 /// Timeout for a new ServiceCIDR to take effect, which normally takes under a second.
 const RANGE_DEADLINE: Duration = Duration::from_secs(10);
@@ -23,6 +23,9 @@ const QUOTA_DEADLINE: Duration = Duration::from_secs(30);
 /// under a second.
 const POLICY_DEADLINE: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// The step for an object whose kind the cluster does not serve.
+pub(crate) const INSTALL_KIND: &str = "install the CRD or API server that provides the kind";
 
 impl PlanExecutor<'_> {
     /// Writes an object, or creates it if `is_gone` is set. If a value is taken or computed by the
@@ -52,6 +55,10 @@ impl PlanExecutor<'_> {
                 || self.is_waiting_for_cidr(message)
             {
                 tokio::time::sleep(RETRY_DELAY).await;
+                continue;
+            }
+            if let Some(note) = rewrite_rejected_addresses(&kind.name, value, message) {
+                notes.push(note);
                 continue;
             }
             match clear_rejected_value(&kind.name, value, message) {
@@ -96,25 +103,73 @@ pub(crate) fn describe_failure(failure: &ApiFailure) -> String {
     }
 }
 
-/// Explains why a write failed.
-pub(crate) fn explain(object: &PlannedObject, failure: &ApiFailure) -> String {
+/// Returns the reason for a failed request. The server's wording is the only evidence for most.
+pub(crate) fn classify(failure: &ApiFailure) -> Failure {
+    let message = match failure {
+        ApiFailure::Invalid(message) => message,
+        ApiFailure::Conflict(_) | ApiFailure::NotFound | ApiFailure::Gone => {
+            return FailureReason::Changed.into();
+        }
+        other => return FailureReason::of_code(other.code()).into(),
+    };
+    let has = |phrases: &[&str]| phrases.iter().any(|phrase| message.contains(phrase));
+    Failure::from(match () {
+        () if is_denied(message) => FailureReason::Denied,
+        () if has(&["because it is being terminated", "definition is terminating"]) => {
+            FailureReason::Terminating
+        }
+        () if has(&["failed calling webhook", "conversion webhook"]) => FailureReason::WebhookDown,
+        () if has(&["attempting to grant RBAC permissions", "cannot set blockOwnerDeletion"]) => {
+            FailureReason::Forbidden
+        }
+        () if !has(&[" is forbidden: "]) => FailureReason::Invalid,
+        () if has(&["not found", "was found", "does not exist"]) => {
+            FailureReason::MissingDependency
+        }
+        () => FailureReason::Denied,
+    })
+}
+
+/// Returns the result of a write that failed.
+pub(super) fn explain(object: &PlannedObject, failure: &ApiFailure) -> ObjectResult {
     let namespace = object.name.namespace.as_deref().unwrap_or_default();
-    match failure {
+    let missing = |note: String| ObjectResult::failed(FailureReason::MissingDependency, note);
+    let note = match failure {
         ApiFailure::Conflict(_) | ApiFailure::NotFound
             if object.action == RestoreAction::Overwrite =>
         {
             "it changed after the restore was planned, and was not overwritten".to_owned()
         }
+        ApiFailure::Gone => {
+            "it was partly overwritten, and then changed by another client".to_owned()
+        }
         ApiFailure::NotFound if object.name.kind.kind.ends_with("RoleBinding") => {
-            "its role or its namespace does not exist; restore or create it first".to_owned()
+            return missing("its role or its namespace does not exist".to_owned());
         }
         ApiFailure::NotFound => {
-            format!("its namespace {namespace} does not exist; restore or create it first")
+            return missing(format!("its namespace {namespace} does not exist"));
         }
-        ApiFailure::Invalid(message) => explain_message(object, message),
+        ApiFailure::Invalid(message) => return explain_message(object, failure, message),
         _ if is_result_unknown(failure) => format!("{failure}; it may have been written"),
         _ => describe_failure(failure),
-    }
+    };
+    ObjectResult::failed(classify(failure), note)
+}
+
+/// Rewrites an object's addresses if the server rejected the form of one. Returns a note if so.
+fn rewrite_rejected_addresses(
+    kind: &KindName,
+    object: &mut Value,
+    message: &str,
+) -> Option<String> {
+    let mut rewritten = object.clone();
+    let changes = legacy_addresses::canonicalize(kind, &mut rewritten);
+    changes.iter().find(|(old, _)| {
+        !is_denied(message) && message.contains(&format!("Invalid value: \"{old}\""))
+    })?;
+    *object = rewritten;
+    let changes: Vec<String> = changes.iter().map(|(old, new)| format!("{old} as {new}")).collect();
+    Some(format!("this Kubernetes version requires writing {}", changes.join(", ")))
 }
 
 /// Removes a rejected value that the cluster can assign itself. Returns a note if anything was
@@ -160,25 +215,39 @@ pub(crate) fn is_immutable(message: &str) -> bool {
             .any(|phrase| message.contains(phrase))
 }
 
-/// Returns a rejection's message, with the cause and the next step if the server does not state them.
-fn explain_message(object: &PlannedObject, message: &str) -> String {
+/// Returns the result of a rejection, with the cause and the next step if the server does not state them.
+fn explain_message(object: &PlannedObject, failure: &ApiFailure, message: &str) -> ObjectResult {
     if message.contains("status.storedVersions") {
-        format!(
-            "{message}. The cluster has stored objects in a version that the backup's CRD lacks. To go back, make the older \
-             version the storage version, rewrite the objects with `kubectl get {name} -A -o json | kubectl replace -f -`, \
-             remove the newer version from status.storedVersions with `kubectl edit crd {name} --subresource status`, \
-             and restore again",
+        let step = format!(
+            "make the older version the storage version, rewrite the objects with `kubectl get {name} -A -o json | \
+             kubectl replace -f -`, and remove the newer version from status.storedVersions with `kubectl edit crd \
+             {name} --subresource status`",
             name = object.name.name
-        )
+        );
+        let note = format!(
+            "{message}. The cluster has stored objects in a version that the backup's CRD lacks"
+        );
+        ObjectResult::failed(FailureReason::Blocked.with_step(step), note)
     } else if ["Duplicate value", "must be unique"].iter().any(|it| message.contains(it))
         && object.adapted.untransformed.is_none()
     {
-        format!(
-            "{message}. A mutating webhook probably added this entry before the backup, and has now added it again. \
-             Remove the entry with --transform, or exempt the object from the webhook during the restore"
+        let note = format!(
+            "{message}. A mutating webhook probably added this entry before the backup, and has now added it again"
+        );
+        ObjectResult::failed(
+            FailureReason::Denied.with_step("get an exemption from the mutating webhook"),
+            note,
+        )
+    } else if ["already allocated", "does not match the current range"]
+        .iter()
+        .any(|it| message.contains(it))
+    {
+        ObjectResult::failed(
+            FailureReason::Blocked.with_step("make the port or address available"),
+            message,
         )
     } else {
-        message.to_owned()
+        ObjectResult::rejected(failure)
     }
 }
 

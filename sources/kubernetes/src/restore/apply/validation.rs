@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Mutex;
 
 use backup::restore::{
-    ConflictPolicy, ItemOutcome, RestoreAction, RestoreError, RestoreRun, TargetReport,
+    ConflictPolicy, FailureReason, ItemOutcome, ItemReport, RestoreAction, RestoreError,
+    RestoreRun, TargetReport,
 };
 use proto_types::{count, lock};
 use serde_json::Value;
@@ -17,7 +18,7 @@ use super::pause::is_patched;
 use super::rejections::describe_failure;
 use super::{AppliedPlan, ObjectResult, PlanExecutor, admission};
 use crate::api::kinds::ServedKind;
-use crate::api::{ApiFailure, NO_PERMISSION, storage_version};
+use crate::api::{ApiFailure, storage_version};
 use crate::objects::name::{KindName, ObjectName};
 use crate::objects::normalize;
 use crate::restore::apply;
@@ -48,7 +49,8 @@ pub(crate) struct Prediction {
     pub(crate) rejection: Option<(ItemOutcome, ApiFailure)>,
     /// Whether the server accepted the write.
     is_accepted: bool,
-    pub(crate) is_unvalidated: bool,
+    /// Why the server could not validate the write.
+    pub(crate) unvalidated_cause: Option<String>,
     /// Descriptions of further writes to the object.
     pub(crate) steps: Vec<String>,
 }
@@ -91,8 +93,8 @@ fn missing_write_permission(predicted: &AppliedPlan) -> Option<String> {
         }
     }
     let deletions = &predicted.deletions;
-    let mut notes = deletions.failed.iter().map(|item| &item.note);
-    let of_deletions = notes.find(|note| note.contains(NO_PERMISSION)).cloned();
+    let is_forbidden = |item: &&ItemReport| item.failure == Some(FailureReason::Forbidden.into());
+    let of_deletions = deletions.failed.iter().find(is_forbidden).map(|item| item.note.clone());
     example.or(of_deletions).filter(|_| deletions.deleted.is_empty())
 }
 
@@ -114,15 +116,15 @@ fn refine(plan: &KubePlan, predicted: &AppliedPlan) -> KubeValidation {
             && (result.prediction.rejection.is_some()
                 || is_accepted && result.outcome != ItemOutcome::Unchanged);
         let mut parts: Vec<&String> = vec![&object.reason];
-        if result.prediction.is_unvalidated {
-            unvalidated.push((&object.path, &result.note));
+        if let Some(cause) = &result.prediction.unvalidated_cause {
+            unvalidated.push((&object.path, cause));
             let definition = object.kind.as_ref().map(storage_version::definition_of);
             relaxable.extend(definition.filter(|name| {
                 object.action == RestoreAction::Create && plan.definitions.contains(name)
             }));
         }
         if is_accepted && !result.note.is_empty() {
-            match result.prediction.is_unvalidated || is_relinked {
+            match result.prediction.unvalidated_cause.is_some() || is_relinked {
                 true => parts.push(&result.note),
                 false => notes.insert(0, &result.note),
             }
@@ -151,16 +153,14 @@ fn refine(plan: &KubePlan, predicted: &AppliedPlan) -> KubeValidation {
              not be validated"
         )
     }));
-    let unvalidated_reason = unvalidated.first().map(|(path, note)| {
+    let unvalidated_reason = unvalidated.first().map(|(path, cause)| {
         let objects = count(unvalidated.len() as u64, "object");
-        let cause = note.trim_start_matches(NOT_VALIDATED);
+
         format!("the API server cannot check {objects} in advance, such as {path} ({cause})")
     });
     let is_read_only = plan.validation.is_read_only;
     KubeValidation { is_done: true, is_read_only, unvalidated_reason, warnings, refined }
 }
-
-const NOT_VALIDATED: &str = "not validated: ";
 
 /// Turns pairs of a path and a note into one warning for each distinct note.
 pub(crate) fn grouped_warnings<'a>(
@@ -222,8 +222,8 @@ impl PlanExecutor<'_> {
             }
         };
         let mut value = serde_json::from_slice(&object.bytes).unwrap_or_default();
-        let mut result = ObjectResult::new(outcome, format!("{NOT_VALIDATED}{cause}"));
-        result.prediction.is_unvalidated = true;
+        let mut result = ObjectResult::new(outcome, format!("not validated: {cause}"));
+        result.prediction.unvalidated_cause = Some(cause);
         result.lacks = self.resolve_owners_with_notes(object, &mut value).await;
         if outcome == ItemOutcome::Created && !object.remark.is_empty() {
             result.lacks.push(object.remark.to_owned());
@@ -282,7 +282,7 @@ impl PlanExecutor<'_> {
         };
         let generated = match generated {
             Ok(generated) => generated,
-            Err(failure) => return ObjectResult::failed(describe_failure(&failure)),
+            Err(failure) => return ObjectResult::rejected(&failure),
         };
         let dependents = self.dependents_of(&object.name, &live.uid).await;
         let mut result = ObjectResult::new(ItemOutcome::Recreated, "");
@@ -302,33 +302,32 @@ impl PlanExecutor<'_> {
         result
     }
 
-    /// Predicts the removal of an object's temporary patch. `is_blocked` is set if other objects in
-    /// its namespace would fail.
+    /// Predicts the removal of an object's temporary patch. `is_blocked` is set if an object that it
+    /// depends on would fail. Returns whether it would stay paused.
     pub(crate) async fn predict_resume(
         &self,
         object: &PlannedObject,
         is_blocked: bool,
         result: &mut ObjectResult,
-    ) -> Result<(), ApiFailure> {
+    ) -> bool {
         let pause = object.adapted.pause.as_ref();
         let step = if object.action.writes() && pause.is_some_and(|patch| patch.is_applied) {
             "it is written with a temporary patch, which is reverted once the other objects exist"
         } else {
             let kind =
                 served(&*self.kinds.read().await, object).filter(|_| object.target.lacks_status);
-            let Some(kind) = kind else { return Ok(()) };
+            let Some(kind) = kind else { return false };
             if !kind.read(self.api, &object.name).await.is_ok_and(|live| is_patched(&live)) {
-                return Ok(());
+                return false;
             }
             "an earlier restore left it paused, and it is resumed"
         };
         // With conflicts, the restore does not start at all.
         if is_blocked && self.plan.objects.iter().all(|it| it.action != RestoreAction::Conflict) {
-            let cause = "other objects in its namespace cannot be restored";
-            return Err(ApiFailure::Invalid(cause.to_owned()));
+            return true;
         }
         result.prediction.steps.push(step.to_owned());
-        Ok(())
+        false
     }
 }
 

@@ -17,7 +17,11 @@ pub(super) fn add_to(report: &mut TargetReport, plan: &KubePlan) {
     let failed = report.items.iter().filter(|item| item.outcome == ItemOutcome::Failed);
     let failed: HashSet<&String> = failed.map(|item| &item.path).collect();
     let (mut empty, mut unverified, mut reattached) = (Vec::new(), Vec::new(), Vec::new());
-    for claim in created().filter(|it| decide::is_claim(&it.name) && !failed.contains(&it.path)) {
+    for claim in created().filter(|it| {
+        decide::is_claim(&it.name)
+            && !failed.contains(&it.path)
+            && !plan.pending_claims.contains(&it.name)
+    }) {
         let spec = &claim.value()["spec"];
         let group = match claim.volume() {
             Some(volume) if !volumes.contains(&volume) => &mut reattached,

@@ -207,10 +207,8 @@ impl<'a> KubeObjectWriter<'a> {
             existing = kind.read(self.api, name).await?;
             let now = LiveObject::of(kind, existing.clone());
             if now.reviewed_form(Some(object)) != live.reviewed_form(Some(object)) {
-                return Err(ApiFailure::Invalid(
-                    "it was partly overwritten, and then changed by another client; restore it again"
-                        .to_owned(),
-                ));
+                // Unlike a conflict, this is not retried: the version that was applied is gone.
+                return Err(ApiFailure::Gone);
             }
             tries += 1;
         }
@@ -233,33 +231,23 @@ impl<'a> KubeObjectWriter<'a> {
         }
     }
 
-    /// Deletes an object for recreation, along with the objects that it generated but no other
-    /// dependents. Returns a message if any of those could not be deleted.
+    /// Deletes an object for recreation, without its dependents. Returns whether it disappeared in time.
     pub(crate) async fn delete(
         &self,
         object: &PlannedObject,
         kind: &ServedKind,
         live: &LiveObject,
-        made: Vec<GeneratedObject>,
-    ) -> Result<Option<String>, ApiFailure> {
+    ) -> Result<bool, ApiFailure> {
         self.delete_reviewed(object, kind, live).await?;
         let begun = Instant::now();
-        loop {
+        while begun.elapsed() <= DELETION_DEADLINE {
             match kind.read(self.api, &object.name).await {
-                Err(ApiFailure::NotFound) => break,
+                Err(ApiFailure::NotFound) => return Ok(true),
                 Err(failure) => return Err(failure),
-                Ok(_) if begun.elapsed() > DELETION_DEADLINE => {
-                    return Err(ApiFailure::Invalid(
-                        "it was deleted for recreation but still exists: a finalizer is blocking the \
-                         deletion, or kube-controller-manager is not running. Run the restore again when \
-                         it is gone"
-                            .to_owned(),
-                    ));
-                }
                 Ok(_) => tokio::time::sleep(POLL_INTERVAL).await,
             }
         }
-        Ok(self.delete_generated(made).await)
+        Ok(false)
     }
 
     /// Requests the deletion of an object, unless it has changed since it was planned.

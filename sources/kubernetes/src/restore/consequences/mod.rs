@@ -8,13 +8,13 @@ pub(crate) mod deletion_rules;
 #[cfg(test)]
 mod deletion_rules_tests;
 pub(crate) mod ownership;
-mod references;
+pub(crate) mod references;
 mod scale_down;
 mod schema_change;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-use backup::restore::{ConflictPolicy, RestoreAction};
+use backup::restore::{ConflictPolicy, FailureReason, RestoreAction};
 use futures::{StreamExt, stream};
 use serde_json::{Value, json};
 
@@ -193,7 +193,7 @@ pub(super) async fn check_writes(
             false => scale_down::deleted_claims(plan, object).await,
         };
         if let Some(loss) = loss {
-            handle_data_loss(plan, index, loss, options.on_data_loss).await;
+            handle_data_loss(plan, index, loss, options).await;
         }
     }
     related_objects::add_to_plan(plan, options).await;
@@ -204,12 +204,15 @@ async fn handle_data_loss(
     plan: &mut KubePlan,
     index: usize,
     loss: DataLoss,
-    policy: DataLossPolicy,
+    options: &KubeOptions,
 ) {
     let DataLoss { description, claims, pruned, warnings } = loss;
     let name = plan.objects[index].name.clone();
-    let reason = format!("the cluster would {description}; this needs --allow-data-loss");
-    let (ground, action, reason) = match policy {
+    let reason = format!(
+        "the cluster would {description}{}",
+        options.for_reader("; this needs --allow-data-loss", "")
+    );
+    let (ground, action, reason) = match options.on_data_loss {
         DataLossPolicy::Refuse => (ActionGround::DataLoss, RestoreAction::Conflict, reason),
         DataLossPolicy::Skip => {
             plan.warnings.push(format!("{name} is not restored: {reason}"));
@@ -225,7 +228,7 @@ async fn handle_data_loss(
                     plan.objects[index].reason += &format!("; the cluster will {description}");
                     return;
                 }
-                Err(reason) => (ActionGround::Obstacle, RestoreAction::Refused, reason),
+                Err(reason) => return plan.objects[index].refuse(FailureReason::Blocked, reason),
             }
         }
     };
@@ -263,7 +266,10 @@ async fn check_cascades(plan: &mut KubePlan, options: &KubeOptions) {
             by_rule.filter(|_| root.kind.is_extension()).or_else(|| graph.operator_obstacle(root))
         });
         let obstacle = of_operator.or(claim.map(|claim| {
-            format!("deleting it would also delete {claim}, which needs --allow-data-loss")
+            format!(
+                "deleting it would also delete {claim}{}",
+                options.for_reader(", which needs --allow-data-loss", "")
+            )
         }));
         let (time, verb) = match is_required {
             true => (DeletionTime::WithCause, "deleted"),
@@ -338,6 +344,29 @@ pub(super) async fn check_deletions(
     }
     plan.add_deletions(indirect);
     proposal.kept
+}
+
+/// Returns the objects among `names` whose deletion is known to delete no volume and no other data.
+pub(super) async fn harmless_to_delete(
+    plan: &KubePlan,
+    mut names: BTreeSet<ObjectName>,
+) -> BTreeSet<ObjectName> {
+    // An operator may delete anything when its custom resource is deleted.
+    names.retain(|it| {
+        !it.kind.is_extension() && !is_container(&it.kind) && !it.kind.is("apps", "StatefulSet")
+    });
+    let graph = plan.survey(&names).await;
+    let is_harmless = |name: &ObjectName| {
+        graph.uid(name).is_some()
+            && graph.obstacle(name).is_none()
+            && graph.unlisted_obstacle(name).is_none()
+            && graph
+                .all_dependents(name)
+                .into_iter()
+                .all(|it| graph.is_generated(it) && !decide::is_claim(it))
+    };
+    names.retain(is_harmless);
+    names
 }
 
 /// Returns the caller's own ServiceAccount, bindings and roles among the deletions.

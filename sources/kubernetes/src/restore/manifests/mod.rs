@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use backup::history::item_comparison::is_key;
 use backup::history::items::find;
 use backup::opened::OpenedBackup;
-use backup::restore::{RestoreError, RestoreItemSelection, contents};
+use backup::restore::{FailureReason, RestoreError, RestoreItemSelection, contents};
 use bundle::{FileTime, Item, ItemKey, ItemKind};
 use proto_types::{Code, count};
 use serde_json::Value;
@@ -20,12 +20,12 @@ use crate::config::select::{is_harmful_kind, is_mirror_kind, names_object};
 use crate::objects::catalog::KindCatalog;
 use crate::objects::name::ObjectName;
 use crate::objects::operator_rules::BUILT_IN;
-use crate::objects::{rollout, run_detection, terminating, yaml_file};
+use crate::objects::{generated, rollout, run_detection, terminating, yaml_file};
 use crate::restore::KubeRestoreError;
 
 /// Maximum number of objects that one warning names. The rest are counted.
 const NAMED_MAX: usize = 10;
-const SECRETS_OMITTED: &str = "Secrets and keys are written only with --include-secrets";
+const SECRETS_OMITTED: &str = "Secrets and keys would not be encrypted";
 const TERMINATING_OMITTED: &str = "terminating objects are written only if you name them";
 const TRANSIENT_OMITTED: &str = "finished and transient objects are written only if you name them";
 
@@ -37,6 +37,8 @@ pub struct ManifestFiles {
     pub origins: BTreeMap<Vec<u8>, Vec<u8>>,
     /// Warnings about omitted objects, and about those that kubectl cannot fully restore.
     pub warnings: Vec<String>,
+    /// The number of Secrets and keys that are omitted, because they were not requested.
+    pub omitted_secrets: u64,
     /// The paths of the objects that are omitted because they were being deleted.
     pub terminating: Vec<String>,
     /// For each source, the commands that apply its manifests, in order.
@@ -125,15 +127,21 @@ pub async fn to_manifests(
         let number = omitted.values().filter(|it| **it == reason).count() as u64;
         (number > 0).then(|| format!("{} omitted: {reason}", count(number, "object")))
     };
-    let reasons = [SECRETS_OMITTED, TRANSIENT_OMITTED, TERMINATING_OMITTED];
+    let omitted_secrets = omitted.values().filter(|it| **it == SECRETS_OMITTED).count() as u64;
+    let reasons = [TRANSIENT_OMITTED, TERMINATING_OMITTED];
     let mut warnings: Vec<String> = reasons.into_iter().filter_map(summary).collect();
     if conversion.written.is_empty() {
+        warnings.extend(summary(SECRETS_OMITTED));
         if warnings.is_empty() {
             return Err(RestoreError::NothingMatches);
         }
         let source = format!("nothing was written; {}", warnings.join("; ")).into();
         let error = RestoreError::Target { code: Code::InvalidArgument, remedy: None, source };
-        return Err(error.with_flags_in(SECRETS_OMITTED));
+        return Err(if omitted_secrets > 0 {
+            error.because(FailureReason::SecretsOmitted)
+        } else {
+            error
+        });
     }
 
     let required = objects(&|item| {
@@ -175,7 +183,14 @@ pub async fn to_manifests(
     let terminating = omitted.iter().filter(|(_, reason)| **reason == TERMINATING_OMITTED);
     let terminating =
         terminating.map(|(key, _)| String::from_utf8_lossy(&key.path).into_owned()).collect();
-    Ok(ManifestFiles { files: backup.with_items(files), origins, warnings, terminating, commands })
+    Ok(ManifestFiles {
+        files: backup.with_items(files),
+        origins,
+        warnings,
+        omitted_secrets,
+        terminating,
+        commands,
+    })
 }
 
 fn parse(item: &Item, bytes: &[u8]) -> Option<(ObjectName, Value)> {
@@ -189,6 +204,7 @@ fn is_secret(item: &Item, name: &ObjectName) -> bool {
 fn is_transient(name: &ObjectName, object: &Value) -> bool {
     run_detection::is_finished(&name.kind, object)
         || is_harmful_kind(&name.kind)
+        || generated::is_published(name)
         || BUILT_IN.matching(&name.kind, &[], object, false).iter().any(|rule| rule.skip.is_some())
 }
 

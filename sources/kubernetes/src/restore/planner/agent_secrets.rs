@@ -127,7 +127,10 @@ impl KubePlan {
         let Some(index) = self.key_secret_index() else { return };
         let object = &mut self.objects[index];
         match keyring {
-            Some(keyring) if keyring.is_read_only() => object.exclude(Some(PERSONAL_KEY)),
+            Some(keyring) if keyring.is_read_only() => {
+                object.exclude(Some(PERSONAL_KEY));
+                self.warnings.insert(0, format!("{} is not restored: {PERSONAL_KEY}", object.path));
+            }
             Some(keyring) => object.bytes = key_secret(&object.name, keyring),
             None => object.exclude(Some("the current cluster key is unknown")),
         }

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use backup::restore::{ConflictPolicy, RestoreAction};
+use backup::restore::{ConflictPolicy, FailureReason, RestoreAction};
 use serde_json::Value;
 
 use super::volumes::bound_volumes;
@@ -12,7 +12,7 @@ use crate::objects::name::KindName;
 use crate::objects::namespace_owner::{OWNER_ANNOTATION, owner_of};
 use crate::objects::normalize;
 use crate::restore::apply::compare::{self, ObjectObservation};
-use crate::restore::apply::rejections::describe_failure;
+use crate::restore::apply::rejections::{INSTALL_KIND, classify, describe_failure};
 use crate::restore::apply::{admission, server_defaults, status};
 use crate::restore::plan::{ActionGround, KubePlan, PlannedObject, served};
 use crate::restore::rules::assigned_fields;
@@ -31,11 +31,18 @@ pub(super) fn resolve_kinds(plan: &mut KubePlan, defined: &HashSet<KindName>) {
             let reason = "its CRD is restored first";
             object.propose(ActionGround::Comparison, RestoreAction::Create, reason);
         } else if plan.kinds.is_unavailable(&name.group) {
-            object.refuse("the API server for its group is not responding".to_owned());
+            let step = "repair the aggregated API server that provides the kind";
+            object.refuse(
+                FailureReason::Blocked.with_step(step),
+                "the API server for its group is not responding",
+            );
         } else {
-            object.refuse(format!(
-                "the cluster does not serve {name}, and the restore includes no CRD for it"
-            ));
+            object.refuse(
+                FailureReason::MissingDependency.with_step(INSTALL_KIND),
+                format!(
+                    "the cluster does not serve {name}, and the restore includes no CRD for it"
+                ),
+            );
         }
     }
 }
@@ -59,8 +66,10 @@ pub(super) async fn compare(
                 let seen = bound_volumes::keep_live_settings(object, seen, &options.choice.include);
                 object.compare_with(seen, options.on_conflict);
             }
-            Err(failure) => object
-                .refuse(format!("cannot read the existing object: {}", describe_failure(&failure))),
+            Err(failure) => object.refuse(
+                classify(&failure),
+                format!("cannot read the existing object: {}", describe_failure(&failure)),
+            ),
         }
     }
     refuse_reassigned_namespaces(objects);
@@ -81,19 +90,19 @@ fn refuse_reassigned_namespaces(objects: &mut [PlannedObject]) {
         // A copy into another team's namespace is intended, but must not replace its owner.
         let is_guarded = own_name.is_some() || !object.is_copy();
         if let Some(name) = namespace.and_then(|it| reassigned.get(it)).filter(|_| is_guarded) {
-            object.refuse(format!(
-                "the namespace now has another owner. To give its users the earlier owner's data, first run \
+            let step = format!(
+                "if the namespace's new users may have the earlier owner's data, run \
                  `kubectl annotate namespace {name} {OWNER_ANNOTATION}-`"
-            ));
+            );
+            object.refuse(
+                FailureReason::Blocked.with_step(step),
+                "the namespace now has another owner",
+            );
         }
     }
 }
 
 impl PlannedObject {
-    fn refuse(&mut self, reason: String) {
-        self.propose(ActionGround::Obstacle, RestoreAction::Refused, reason);
-    }
-
     fn compare_with(&mut self, seen: ObjectObservation, policy: ConflictPolicy) {
         let Some(kind) = &self.kind else { return };
         let is_view = kind.is_view();
@@ -109,12 +118,14 @@ impl PlannedObject {
         };
         let (action, reason) = decide(seen.found, policy);
         self.propose(ActionGround::Comparison, action, format!("{reason}{detail}"));
+        self.refusal =
+            (seen.found == LiveObjectState::Ending).then(|| FailureReason::Terminating.into());
         if seen.found != LiveObjectState::Same && is_view {
             let reason = format!("objects of this kind are read-only views{detail}");
             self.propose(ActionGround::Obstacle, RestoreAction::Skip, reason);
         } else if !is_writable {
             let reason = "the API server does not allow creating or patching this kind";
-            self.refuse(format!("{reason}{detail}"));
+            self.refuse(FailureReason::Unrestorable, format!("{reason}{detail}"));
         }
         let Some(live) = seen.live else { return };
         let (now, wanted) = (live.value(), self.value());
@@ -125,9 +136,10 @@ impl PlannedObject {
         }
         match assigned_fields::displaced_claim(&self.name.kind, &now, &wanted) {
             Some(claim) if self.action == RestoreAction::Overwrite && !self.target.is_released => {
-                self.refuse(format!(
-                    "it is now bound to the PVC {claim}, which would lose its volume"
-                ))
+                self.refuse(
+                    FailureReason::Unrestorable,
+                    format!("it is now bound to the PVC {claim}, which would lose its volume"),
+                )
             }
             // The volume is only a dependency, so keep its live content and only free it for its
             // PVC.

@@ -41,7 +41,7 @@ pub(crate) async fn reconcile(
         }
     }
     let mut warnings =
-        if options.journaled.is_empty() { missing_records(objects) } else { Vec::new() };
+        if options.journaled.is_empty() { missing_records(objects, options) } else { Vec::new() };
     // An undo puts the records back exactly, unless Helm has added one since the restore.
     let is_journaled = |release: &ObjectName, record: &Value| {
         let name = text(&record["metadata"]["name"]).to_owned();
@@ -72,7 +72,7 @@ pub(crate) async fn reconcile(
 }
 
 /// Warns about releases whose objects are selected without a record.
-fn missing_records(objects: &[PlannedObject]) -> Vec<String> {
+fn missing_records(objects: &[PlannedObject], options: &KubeOptions) -> Vec<String> {
     let releases = |is_record: bool| -> BTreeSet<_> {
         let selected = objects
             .iter()
@@ -82,7 +82,9 @@ fn missing_records(objects: &[PlannedObject]) -> Vec<String> {
     let warning = |(namespace, name): &&(String, String)| {
         format!(
             "Helm release {namespace}/{name}: its objects are selected without its release record, so Helm will not \
-         know about this restore; to select both, pass --helm-release {name}"
+         know about this restore; to select both, {}",
+            options
+                .for_reader(format!("pass --helm-release {name}"), "omit spec.include".to_owned())
         )
     };
     releases(false).difference(&releases(true)).map(warning).collect()
@@ -116,6 +118,10 @@ struct ReleaseHistory<'a> {
 }
 
 impl ReleaseHistory<'_> {
+    fn overwrite_setting(&self) -> &'static str {
+        self.options.for_reader("--on-conflict overwrite", "onConflict: overwrite")
+    }
+
     fn reconcile(
         &self,
         objects: &mut [PlannedObject],
@@ -127,7 +133,8 @@ impl ReleaseHistory<'_> {
             && self.options.on_conflict == ConflictPolicy::Skip
         {
             let reason = format!(
-                "the cluster keeps its revision {newest}; to replace it, pass --on-conflict overwrite"
+                "the cluster keeps its revision {newest}; to replace it, use {}",
+                self.overwrite_setting()
             );
             self.planned
                 .values()
@@ -171,7 +178,8 @@ impl ReleaseHistory<'_> {
             members.filter(|_| unselected.iter().all(|it| it.namespace != template.name.namespace));
         let Some(members) = members else {
             return Some(format!(
-                "{kept}; to return to revision {revision}, restore the whole release with --on-conflict overwrite"
+                "{kept}; to return to revision {revision}, restore the whole release with {}",
+                self.overwrite_setting()
             ));
         };
         let others = self.live.iter().filter(|(it, _)| !self.planned.contains_key(it));
@@ -203,7 +211,8 @@ impl ReleaseHistory<'_> {
         if !unselected.is_empty() {
             let names: Vec<String> = unselected.iter().map(ToString::to_string).collect();
             warning += &format!(
-                ". To restore these of its objects too, pass --helm-release: {}",
+                ". To restore these of its objects too, {}: {}",
+                self.options.for_reader("pass --helm-release", "ask a cluster admin"),
                 names.join(", ")
             );
         }

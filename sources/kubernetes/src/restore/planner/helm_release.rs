@@ -153,8 +153,8 @@ pub(crate) fn rebound_claims(objects: &[PlannedObject]) -> impl Iterator<Item = 
         let volume = wanted["spec"]["volumeName"].as_str()?;
         (live["spec"]["volumeName"] != volume).then(|| {
             format!(
-                "{}: it is kept, but does not use the volume {volume} as in the backup; to return \
-                 to that volume, delete the PVC and restore again",
+                "{}: it is kept, but does not use the volume {volume} as in the backup; returning to that volume means \
+                 deleting the PVC first, which can erase the data that it has now",
                 claim.path
             )
         })

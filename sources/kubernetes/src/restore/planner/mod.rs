@@ -61,6 +61,7 @@ pub(super) async fn plan(
     let identity = cluster_identity::check(backup, options, &api, &chosen).await?;
     let kinds = ServedKinds::discover(&api).await?;
     let mut plan = KubePlan::new(api, kinds, identity.uid.clone());
+    plan.is_for_team = options.is_for_team();
 
     // Determine the objects.
     selection::load(&mut plan, backup, options, (chosen, &verified), &identity).await?;
@@ -80,7 +81,7 @@ pub(super) async fn plan(
     comparison::compare(&mut plan, options).await?;
     apply_guards(&mut plan, backup, options, &identity, &snapshots).await?;
     plan.warnings.extend(classes.warnings(&plan.objects, options));
-    plan.left_out = selection::unselected_objects(backup, options, &plan.objects);
+
     drop_unneeded_dependencies(&mut plan);
     plan.warnings.extend(adapt::warnings(&plan.objects, options));
     plan.waves = order::waves(&ordered(&plan.objects, &plan.kinds, &defined));
@@ -104,7 +105,7 @@ async fn add_implied_objects(
         agent_secrets::add_key_secret(identity.uid.as_deref(), backup, options, objects).await?;
     plan.own_releases =
         SkippedReleases::mark(api, backup, options, !identity.is_same, objects).await?;
-    plan.warnings.extend(helm_history::reconcile(api, kinds, backup, options, objects).await);
+    plan.release_warnings = helm_history::reconcile(api, kinds, backup, options, objects).await;
     let chosen: HashSet<KindName> = objects.iter().map(|object| object.name.kind.clone()).collect();
     objects.retain(|object| {
         let defined = definition(object).filter(|_| object.is_dependency);
@@ -131,6 +132,9 @@ async fn apply_guards(
     if include.is_empty() {
         skip_cluster_managed(objects, &pods, identity);
         own_permissions::skip_self_revoking(api, kinds, objects).await;
+    }
+    for object in objects.iter_mut().filter(|it| generated::is_published(&it.name)) {
+        object.exclude(Some("the cluster publishes it, and would replace it"));
     }
     volume_snapshots::skip_unrestorable(objects, snapshots, !include.is_empty());
     let as_content = status::kinds_with_inline_status(objects);

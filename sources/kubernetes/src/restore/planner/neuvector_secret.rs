@@ -23,8 +23,7 @@ use crate::vendor::{NEUVECTOR_LABELS, NEUVECTOR_STORE_SECRET};
 /// The item in which a NeuVector source keeps the Secret that it verified against its export.
 const VERIFIED_ITEM: &[u8] = b"store-secret.json";
 
-const SKIPPED_REASON: &str = "replacing it while NeuVector's controllers run breaks their admission webhooks (--to-neuvector replaces \
- it safely)";
+const SKIPPED_REASON: &str = "replacing it while NeuVector's controllers run breaks their admission webhooks (a restore of NeuVector itself replaces it safely)";
 
 /// A NeuVector source's copy of the store Secret. The Kubernetes source of the same cluster has its
 /// own copy, which is useless or absent if the live Secret was replaced or deleted.

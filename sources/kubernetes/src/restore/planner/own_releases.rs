@@ -290,9 +290,13 @@ impl SkippedReleases {
             skipped.warnings.extend((objects > 0).then(|| {
                 format!(
                     "strongroom's own release {namespace}/{} is not restored ({}); to restore it \
-                     anyway, select it with -n {namespace} or --helm-release",
+                     anyway, {}",
                     release.instance,
-                    count(objects, "object")
+                    count(objects, "object"),
+                    options.for_reader(
+                        format!("select it with -n {namespace} or --helm-release"),
+                        "name its objects in spec.include".to_owned()
+                    )
                 )
             }));
         }

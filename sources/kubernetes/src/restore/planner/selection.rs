@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use backup::opened::OpenedBackup;
 use backup::restore::{RestoreAction, contents};
-use bundle::{BlobLocation, Item, ItemKind, Piece};
+use bundle::{BlobLocation, ItemKind, Piece};
 use serde_json::Value;
 
 use super::adapt::ObjectAdapter;
@@ -14,7 +14,7 @@ use super::helm_release::ReleaseCompanions;
 use super::neuvector_secret::VerifiedStoreSecret;
 use super::volumes::volume_snapshots;
 use super::{ClusterIdentity, dependencies, finished_runs, volumes};
-use crate::config::select::{is_harmful_kind, is_mirror_kind, is_omitted_path, names_kind};
+use crate::config::select::{is_harmful_kind, is_mirror_kind, names_kind};
 use crate::objects::name::ObjectName;
 use crate::objects::{
     managed_fields, normalize, operator_rules, rollout, terminating, volume_snapshot,
@@ -22,7 +22,7 @@ use crate::objects::{
 use crate::restore::plan::{
     ActionGround, BackupDetails, KubePlan, PlannedObject, SelectedObject, TargetDetails,
 };
-use crate::restore::rules::{assigned_fields, decide, order};
+use crate::restore::rules::{assigned_fields, order};
 use crate::restore::{KubeOptions, KubeRestoreError};
 
 /// Fills the plan with the chosen objects and their dependencies, sorted by name.
@@ -59,25 +59,6 @@ pub(super) async fn load(
     plan.objects = objects;
     plan.warnings.extend(omitted);
     Ok(())
-}
-
-/// Returns the backup's objects that are not among `objects`. The list is empty if objects were
-/// selected by name.
-pub(super) fn unselected_objects(
-    backup: &OpenedBackup,
-    options: &KubeOptions,
-    objects: &[PlannedObject],
-) -> Vec<ObjectName> {
-    if options.choice.selects_everything() || !options.choice.include.is_empty() {
-        return Vec::new();
-    }
-    let items = backup.manifest().items.iter().filter(|item| item.kind == ItemKind::Object);
-    let of_source = |item: &&Item| options.choice.matches_source(item);
-    let items = items.filter(of_source).filter(|item| !is_omitted_path(&item.key.path));
-    let names = items.filter_map(|item| ObjectName::parse(&item.key.path));
-    let names = names.filter(|name| !name.kind.is("apps", "ControllerRevision"));
-    let names = names.map(|name| decide::mapped(&name, &options.namespaces));
-    names.filter(|name| objects.binary_search_by(|o| o.name.cmp(name)).is_err()).collect()
 }
 
 /// Returns the selected items, their namespaces and the CRDs of their API groups.
@@ -192,6 +173,8 @@ async fn read(
             action: RestoreAction::Create,
             ground: ActionGround::Comparison,
             reason: String::new(),
+            refusal: None,
+            how_to_name: options.for_reader("as KIND/NAME or with --include", "in spec.include"),
             version: value["apiVersion"].as_str().unwrap_or_default().to_owned(),
             backup: BackupDetails {
                 owners: order::owners(&name, &value),

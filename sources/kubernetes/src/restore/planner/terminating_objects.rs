@@ -9,7 +9,7 @@ use bundle::ItemKind;
 use proto_types::LogTime;
 use serde_json::Value;
 
-use crate::objects::name::{KindName, ObjectName};
+use crate::objects::name::ObjectName;
 use crate::objects::terminating::{self, DeletionCandidate};
 use crate::restore::plan::{ActionGround, KubePlan, PlannedObject};
 use crate::restore::rules::order;
@@ -75,7 +75,7 @@ pub async fn terminating_items(
         .collect();
     // As in a plan, add the namespaces and the CRDs of the selected objects.
     let chosen = || names.iter().filter(|(index, _)| selected.contains(index)).map(|it| &it.1);
-    let namespaces: HashSet<ObjectName> = chosen().filter_map(namespace_of).collect();
+    let namespaces: HashSet<ObjectName> = chosen().filter_map(ObjectName::namespace_name).collect();
     let groups: HashSet<String> = chosen().map(|name| name.kind.group.clone()).collect();
     names.retain(|(index, name)| {
         let defines_group = name.name.split_once('.').is_some_and(|it| groups.contains(it.1));
@@ -110,7 +110,7 @@ pub async fn terminating_items(
             continue;
         }
         let own = started.get(object.name).copied();
-        let of_namespace = namespace_of(object.name).and_then(|it| started.get(&it).copied());
+        let of_namespace = object.name.namespace_name().and_then(|it| started.get(&it).copied());
         let of_owners = object.owners.iter().filter_map(|it| started.get(it).copied()).max();
         let since = own.into_iter().chain(of_namespace).min().or(of_owners).unwrap_or(latest);
         let namespace = object.name.namespace.as_ref().filter(|_| of_namespace == Some(since));
@@ -118,11 +118,6 @@ pub async fn terminating_items(
         found.push(TerminatingItem { index: *index, since, group_pattern });
     }
     Ok(found)
-}
-
-fn namespace_of(name: &ObjectName) -> Option<ObjectName> {
-    let kind = KindName::new("", "Namespace");
-    Some(ObjectName { kind, namespace: None, name: name.namespace.clone()? })
 }
 
 fn start_of(object: &Value) -> Option<LogTime> {

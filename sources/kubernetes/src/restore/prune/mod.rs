@@ -102,6 +102,7 @@ pub(super) async fn plan_extras(
     });
     plan.deletions.retain(|it| !matches!(verdicts.0.get(&it.name), Some(ExtraVerdict::Kept(_))));
     let extra = |(name, verdict): (ObjectName, ExtraVerdict)| {
+        let is_prunable = matches!(verdict, ExtraVerdict::Prunable);
         let reason = match verdict {
             ExtraVerdict::Prunable if !prunes => {
                 let origins = name.namespace.as_ref().and_then(|it| scope.namespaces.get(it));
@@ -111,7 +112,7 @@ pub(super) async fn plan_extras(
             ExtraVerdict::Kept(reason) => reason,
             _ => return None,
         };
-        Some(ExtraItem { path: name.to_string(), is_deleted: false, reason })
+        Some(ExtraItem { path: name.to_string(), is_deleted: false, reason, is_prunable })
     };
     verdicts.0.into_iter().filter_map(extra).collect()
 }

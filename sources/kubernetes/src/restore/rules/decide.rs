@@ -27,10 +27,7 @@ pub(crate) const fn decide(
     match (found, policy) {
         (LiveObjectState::Absent, _) => (RestoreAction::Create, "does not exist"),
         (LiveObjectState::Same, _) => (RestoreAction::Unchanged, "matches the backup"),
-        (LiveObjectState::Ending, _) => (
-            RestoreAction::Refused,
-            "is being deleted: wait for the deletion to finish, then restore again",
-        ),
+        (LiveObjectState::Ending, _) => (RestoreAction::Refused, "is being deleted"),
         (LiveObjectState::Different, ConflictPolicy::Skip) => {
             (RestoreAction::Skip, "differs from the backup")
         }

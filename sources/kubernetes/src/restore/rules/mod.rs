@@ -6,6 +6,7 @@ pub(crate) mod decide;
 pub(crate) mod filter;
 pub(crate) mod helm_record;
 pub(crate) mod label_query;
+pub(crate) mod legacy_addresses;
 pub(crate) mod namespace_mapping;
 pub(crate) mod order;
 pub(crate) mod schema_defaults;

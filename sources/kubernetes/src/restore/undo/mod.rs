@@ -6,19 +6,24 @@ pub(crate) mod safety;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
+use std::sync::Arc;
+
 use backup::patterns::Patterns;
+use backup::progress::NoProgress;
 use backup::restore::{
-    ConflictPolicy, JournalRecord, RestoreAction, RestoreError, RestoreItemSelection,
-    RestoreOptions, RestoreUndo, TargetUndo, UndoAction, UndoInputs, UndoItem, UndoItemState,
+    ConflictPolicy, FailureReason, JournalRecord, RestoreAction, RestoreError,
+    RestoreItemSelection, RestoreOptions, RestoreRun, RestoreUndo, TargetUndo, UndoAction,
+    UndoInputs, UndoItem, UndoItemState,
 };
 use futures::{StreamExt, TryStreamExt, stream};
+use proto_types::shell::quoted;
 use serde_json::Value;
 
 use self::journal::{ClusterChanges, ObjectChange, ObjectForms};
 use super::consequences::deletion_rules::DeletionProposal;
 use super::consequences::{self, DataLossPolicy};
 use super::plan::{ActionGround, DeletionTime, KubePlan, PlannedDeletion, PlannedObject};
-use super::{KubeOptions, KubernetesRestore, KubernetesTarget, planner};
+use super::{KubeOptions, KubernetesRestore, KubernetesTarget, apply, planner};
 use crate::api::kinds::{ServedKind, ServedKinds};
 use crate::api::{ApiFailure, KubeApi};
 use crate::objects::name::ObjectName;
@@ -38,7 +43,7 @@ pub async fn plan_undo<'p>(
     let mut objects = inspect(&plan, inputs, &changes).await?;
     group_releases(&mut objects, inputs.on_conflict);
     if !matches!(inputs.on_conflict, ConflictPolicy::Overwrite | ConflictPolicy::Recreate) {
-        plan.warnings.retain(|warning| !warning.starts_with("Helm release"));
+        plan.release_warnings.clear();
     }
     let pinned = changes.dependents.iter().filter_map(|path| ObjectName::parse(path.as_bytes()));
     let mut proposal =
@@ -72,23 +77,69 @@ pub async fn plan_undo<'p>(
                 deletions.insert(name.clone(), deletion);
             }
             _ => {
-                never_delete.into_iter().for_each(|reason| item.keep(reason));
+                never_delete
+                    .into_iter()
+                    .for_each(|reason| item.remain(FailureReason::HoldsData, reason));
                 proposal.kept.insert(name.clone(), item.reason.clone());
             }
         }
         items.insert(name, item);
     }
+    // The deletion of a webhook may remove the cause of a predicted failure.
+    if inputs.on_conflict == ConflictPolicy::Skip
+        && deletions.values().all(|it| it.time != DeletionTime::BeforeWrites)
+    {
+        skip_failing(&mut plan, &mut items).await?;
+    }
     proposal.names = deletions.keys().cloned().collect();
     let deleted = consequences::deleted_before_pruning(&plan, &deletions, &proposal).await;
     consequences::check_writes(&mut plan, &options, &deleted).await;
-    for (name, reason) in consequences::check_deletions(&mut plan, deletions, proposal).await {
-        let item = items.get_mut(&name).filter(|item| item.action == UndoAction::Delete);
-        item.into_iter().for_each(|item| item.keep(&reason));
+    let mut kept = consequences::check_deletions(&mut plan, deletions, proposal).await;
+    kept.retain(|name, _| items.get(name).is_some_and(|item| item.action == UndoAction::Delete));
+    let harmless = consequences::harmless_to_delete(&plan, kept.keys().cloned().collect()).await;
+    for (name, reason) in kept {
+        let failure = match harmless.contains(&name) {
+            true => FailureReason::NotDeleted.with_step(removal(&name, &options)),
+            false => FailureReason::HoldsData.into(),
+        };
+        items.entry(name).and_modify(|item| item.remain(failure, reason));
     }
     let (backup, kept_extras) = (inputs.record, Vec::new());
     let restore =
         KubernetesRestore { backup, plan, kept_extras, options, wait: None, applied: None };
     Ok(Box::new(RestoreUndo::of(Box::new(restore), items.into_values().collect()).await?))
+}
+
+/// Leaves out the objects that cannot be put back, which would otherwise postpone all deletions.
+async fn skip_failing(
+    plan: &mut KubePlan,
+    items: &mut BTreeMap<ObjectName, UndoItem>,
+) -> Result<(), RestoreError> {
+    let run = RestoreRun::with_progress(Arc::new(NoProgress));
+    let predicted = apply::validation::validate(plan, ConflictPolicy::Recreate, &run).await?;
+    for (object, report) in plan.objects.iter_mut().zip(predicted.items) {
+        if let Some((item, failure)) = items.get_mut(&object.name).zip(report.failure) {
+            object.exclude(Some(&report.note));
+            item.remain(failure, report.note);
+        }
+    }
+    Ok(())
+}
+
+/// Returns the step that deletes an object from the cluster of the undo.
+fn removal(ObjectName { kind, namespace, name }: &ObjectName, options: &KubeOptions) -> String {
+    let kubeconfig = options.connection.kubeconfig.as_ref().map(|path| path.display().to_string());
+    let flags = [("--namespace", namespace), ("--context", &options.connection.context)];
+    let flags: String = flags
+        .iter()
+        .filter_map(|(flag, value)| Some(format!(" {flag} {}", quoted(value.as_ref()?))))
+        .collect();
+    // Unlike the flag, the variable accepts a list of files.
+    let variable =
+        kubeconfig.map(|path| format!("KUBECONFIG={} ", quoted(&path))).unwrap_or_default();
+    let resource = format!("{}.{}", kind.kind.to_lowercase(), kind.group);
+    let object = quoted(&format!("{}/{name}", resource.trim_end_matches('.')));
+    format!("run `{variable}kubectl delete {object}{flags}`")
 }
 
 /// Plans to put back all objects that the restore overwrote or deleted.

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use backup::history::HistoryItemFilter;
 use backup::opened::OpenedBackup;
 use backup::restore::{
-    ConflictPolicy, ItemDifference, ItemOutcome, ItemReport, PlannedItemView, RestoreAction,
-    RestoreError, RestoreRun, RestoreStep, ReviewedState, SafetyCopy, TargetReport, TargetRestore,
-    WriteResult,
+    ConflictPolicy, FailureReason, ItemDifference, ItemOutcome, ItemReport, PlannedItemView,
+    RestoreAction, RestoreError, RestoreRun, RestoreStep, ReviewedState, SafetyCopy, TargetReport,
+    TargetRestore, WriteResult,
 };
 use neuvector_format::{EncryptedField, Export, ExportPair, KeyComparison, OF_RESOURCE, endpoint};
 use proto_types::{Code, Sequence, count};
@@ -311,6 +311,10 @@ fn locked_out_error(notes: &[String]) -> RestoreError {
 }
 
 impl TargetRestore for FullNeuVectorRestore<'_> {
+    fn is_indivisible(&self) -> bool {
+        true
+    }
+
     fn target(&self) -> &'static str {
         TARGET_NAME
     }
@@ -441,7 +445,7 @@ impl TargetRestore for FullNeuVectorRestore<'_> {
                     "{} is damaged in the backup and was left empty; enter it again in the console",
                     field.pointer
                 );
-                line.report_with(ItemOutcome::Failed, note)
+                line.report_with(ItemOutcome::Failed, note).because(FailureReason::Unrestorable)
             }));
             if let Some(keys) = &self.input.backup.secret {
                 let live =

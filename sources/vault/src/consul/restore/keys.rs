@@ -1,9 +1,9 @@
 //! Restores selected KV entries to a running Consul, with their flags, using check-and-set.
 
 use backup::restore::{
-    ItemDifference, ItemOutcome, ItemReport, JournalRecord, PlannedItemView, RestoreAction,
-    RestoreError, RestoreRun, RestoreStep, ReviewedState, SafetyCopy, SafetyFile, TargetReport,
-    TargetRestore, WriteLog, WriteResult,
+    FailureReason, ItemDifference, ItemOutcome, ItemReport, JournalRecord, PlannedItemView,
+    RestoreAction, RestoreError, RestoreRun, RestoreStep, ReviewedState, SafetyCopy, SafetyFile,
+    TargetReport, TargetRestore, WriteLog, WriteResult,
 };
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -14,7 +14,7 @@ use proto_types::Code;
 use serde::{Deserialize, Serialize};
 use source_http::{
     BackedUpSource, KEYS, ServerError, ServerPlanEntry, SnapshotOrigin, SnapshotSource, Token,
-    blocking, refusal, unusable_snapshot,
+    WriteFailure, blocking, refusal, unusable_snapshot,
 };
 use vault_format::Snapshot;
 use vault_format::consul::{ConsulCatalog, ConsulSnapshotKvEntry};
@@ -71,7 +71,7 @@ struct PlannedConsulKey {
     key: ConsulSnapshotKvEntry,
     live: Option<ConsulSnapshotKvEntry>,
     line: ServerPlanEntry,
-    failure: Option<String>,
+    failure: Option<WriteFailure>,
 }
 
 pub(super) struct ConsulKeysRestore<'p> {
@@ -183,7 +183,8 @@ async fn plan_keys<'p>(
             _ if !is_url_safe(&key) => line(
                 RestoreAction::Refused,
                 "the key name cannot be used in a URL; only a full snapshot restore can restore it",
-            ),
+            )
+            .because(FailureReason::Unrestorable),
             Ok(None) => line(RestoreAction::Create, "missing"),
             Ok(Some(live)) if live.fingerprint() == key.fingerprint() => {
                 line(RestoreAction::Unchanged, "matches the backup")
@@ -206,9 +207,11 @@ async fn plan_keys<'p>(
                     Some(_) => "the token lacks read permission",
                     None => "a token is needed: set CONSUL_HTTP_TOKEN or pass --consul-token-file",
                 },
-            ),
+            )
+            .because(FailureReason::Forbidden),
             Err(error) if is_name_rejected(&consul, error).await => {
                 line(RestoreAction::Refused, &format!("Consul rejects the key name: {error}"))
+                    .because(FailureReason::Unrestorable)
             }
             Err(_) => return live.map(|_| None),
         };
@@ -241,7 +244,7 @@ impl ConsulKeysRestore<'_> {
         &self,
         PlannedConsulKey { key, live, line, .. }: &PlannedConsulKey,
         log: &WriteLog,
-    ) -> Result<(), String> {
+    ) -> Result<(), WriteFailure> {
         let path = line.path.as_bytes();
         log.begin(path);
         let request =
@@ -261,8 +264,11 @@ impl ConsulKeysRestore<'_> {
         }
         match answer {
             Ok(true) => Ok(()),
-            Ok(false) => Err("modified after the restore was planned; not overwritten".to_owned()),
-            Err(error) => Err(error.to_string()),
+            Ok(false) => Err(WriteFailure {
+                reason: FailureReason::Changed,
+                note: "modified after the restore was planned; not overwritten".to_owned(),
+            }),
+            Err(error) => Err(error.into()),
         }
     }
 
@@ -272,7 +278,7 @@ impl ConsulKeysRestore<'_> {
         PlannedConsulKey { key, line, failure, .. }: &PlannedConsulKey,
     ) -> (ItemReport, bool) {
         if let Some(failure) = failure {
-            return (line.report_with(ItemOutcome::Failed, failure), false);
+            return (line.report_failure(failure), false);
         }
         if !line.action.writes() && line.action != RestoreAction::Unchanged {
             return (line.as_planned(), false);

@@ -153,7 +153,12 @@ pub(super) async fn plan(
         let kind = if path.starts_with(FOLDER) { "key" } else { "object" };
         match how {
             NOT_IN_BACKUP => {
-                extras.push(ExtraItem { path, is_deleted: is_replaced, reason: how.to_owned() });
+                extras.push(ExtraItem {
+                    path,
+                    is_deleted: is_replaced,
+                    reason: how.to_owned(),
+                    is_prunable: false,
+                });
             }
             ONLY_IN_BACKUP if is_replaced => {
                 objects.push(ServerPlanEntry::new(&path, kind, RestoreAction::Create, how));
@@ -184,6 +189,10 @@ impl ConsulSnapshotRestore<'_> {
 }
 
 impl TargetRestore for ConsulSnapshotRestore<'_> {
+    fn is_indivisible(&self) -> bool {
+        true
+    }
+
     fn target(&self) -> &'static str {
         KIND.name
     }

@@ -1,7 +1,7 @@
 //! Warns of the side effects of a full Vault restore: damaged entries, revoked credentials that
 //! become valid again, and a Vault that no available token can access.
 
-use backup::restore::{ItemOutcome, RestoreAction, RestoreError, TargetReport};
+use backup::restore::{FailureReason, ItemOutcome, RestoreAction, RestoreError, TargetReport};
 use backup::text::escape::plain;
 use proto_types::{Code, count};
 use source_http::{ServerPlanEntry, Token, refusal};
@@ -108,7 +108,10 @@ impl FullVaultRestore<'_> {
         for entry in self.backup.damaged() {
             let line =
                 ServerPlanEntry::new(&entry.to_string(), "secret", RestoreAction::Refused, "");
-            report.items.push(line.report_with(ItemOutcome::Failed, "damaged in the backup"));
+            report.items.push(
+                line.report_with(ItemOutcome::Failed, "damaged in the backup")
+                    .because(FailureReason::Unrestorable),
+            );
         }
         if !self.backup.damaged().is_empty() {
             let advice = "everything else was restored; write the damaged items again, or restore \

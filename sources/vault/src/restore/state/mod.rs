@@ -99,6 +99,10 @@ impl FullVaultRestore<'_> {
 }
 
 impl TargetRestore for FullVaultRestore<'_> {
+    fn is_indivisible(&self) -> bool {
+        true
+    }
+
     fn target(&self) -> &'static str {
         KIND.name
     }

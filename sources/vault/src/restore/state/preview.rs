@@ -42,6 +42,7 @@ impl FullVaultRestore<'_> {
         let deleted = self.changes().into_iter().filter(|change| self.has_own_line(change));
         deleted
             .map(|change| ExtraItem {
+                is_prunable: false,
                 path: change.path.to_owned(),
                 is_deleted: true,
                 reason: format!("{}, not in the backup", change.item.description),

@@ -1,6 +1,6 @@
 //! Verifies a full Vault restore against the backup and builds the report.
 
-use backup::restore::{ItemOutcome, RestoreAction, TargetReport};
+use backup::restore::{FailureReason, ItemOutcome, RestoreAction, TargetReport};
 use backup::text::escape;
 use proto_types::{Code, count};
 use source_http::{KEYS, ServerPlanEntry};
@@ -43,13 +43,11 @@ impl FullVaultRestore<'_> {
         match self.state_now().await {
             Ok(now) => self.verify(&now, &mut report),
             Err(reason) => {
-                if reason == NO_TOKEN {
-                    report.advice.push(format!(
-                        "the snapshot was loaded. To get a token, {REGAIN_ACCESS}, and then verify \
-                         with --diff instead of restoring again"
-                    ));
-                }
-                report.items.push(self.line.report_with(ItemOutcome::NotCompared, reason))
+                let step = (reason == NO_TOKEN).then(|| format!("the snapshot was loaded, so do not restore it again. To get a token, {REGAIN_ACCESS}"));
+                let failure = backup::restore::Failure { reason: FailureReason::Unverified, step };
+                report
+                    .items
+                    .push(self.line.report_with(ItemOutcome::NotCompared, reason).because(failure))
             }
         }
         self.report_caveats(&mut report);

@@ -1,0 +1,102 @@
+//! Words advice as commands, by changing the flags of the user's own command line.
+
+use backup::restore::{AdviceReader, ConflictPolicy, RequestChange};
+use backup::text::escape::plain;
+
+use crate::shell::quoted;
+
+/// A `strongroom` command line. The default stands for a program's request, which has none.
+#[derive(Debug, Clone, Default)]
+pub struct CommandLine {
+    /// The arguments, without the program name.
+    words: Vec<String>,
+}
+
+impl CommandLine {
+    pub fn new(words: impl IntoIterator<Item = String>) -> Self {
+        Self { words: words.into_iter().filter(|word| word != "--").collect() }
+    }
+
+    /// Removes a flag that takes a value.
+    #[must_use]
+    pub fn without(mut self, flag: &str) -> Self {
+        self.words.retain(|word| word.split_once('=').is_none_or(|(name, _)| name != flag));
+        while let Some(at) = self.words.iter().position(|word| word == flag) {
+            self.words.drain(at..self.words.len().min(at + 2));
+        }
+        self
+    }
+
+    /// Appends arguments.
+    #[must_use]
+    pub fn with(mut self, words: &[&str]) -> Self {
+        self.words.extend(words.iter().map(|word| (*word).to_owned()));
+        self
+    }
+
+    fn has(&self, flag: &str) -> bool {
+        self.words.iter().any(|word| word.split('=').next() == Some(flag))
+    }
+
+    /// Returns whether the command already has this conflict policy.
+    fn has_policy(&self, policy: ConflictPolicy) -> bool {
+        self.words.windows(2).any(|pair| pair == ["--on-conflict", policy.as_str()])
+            || self.words.contains(&format!("--on-conflict={}", policy.as_str()))
+    }
+
+    /// Returns the changed command, or `None` if no flag makes the change.
+    fn changed(&self, change: &RequestChange) -> Option<Self> {
+        let mut line = self.clone();
+        Some(match change {
+            RequestChange::None => line,
+            RequestChange::Compare if self.has("--diff") => return None,
+            RequestChange::Compare => {
+                line.words.retain(|word| word != "--wait" && word != "--dry-run");
+                // Manifests have no diff.
+                let preview = if self.has("--format") { "--dry-run" } else { "--diff" };
+                line.without("--wait-timeout").with(&[preview])
+            }
+            RequestChange::OnConflict(policy) if self.has_policy(*policy) => return None,
+            RequestChange::OnConflict(policy) => {
+                line.without("--on-conflict").with(&["--on-conflict", policy.as_str()])
+            }
+            RequestChange::Omit(rest) => {
+                rest.patterns.iter().fold(line, |line, pattern| line.with(&["--exclude", pattern]))
+            }
+            RequestChange::IntoCluster(name) => line.with(&["--into-cluster", name]),
+            RequestChange::AllowDataLoss => line.with_switch("--allow-data-loss"),
+            RequestChange::IncludeSecrets => line.with_switch("--include-secrets"),
+            RequestChange::OldFleetIsOff => line.with_switch("--old-fleet-is-off"),
+            RequestChange::Partial => line.with_switch("--partial"),
+            _ => return None,
+        })
+    }
+
+    fn with_switch(self, flag: &str) -> Self {
+        if self.has(flag) { self } else { self.with(&[flag]) }
+    }
+
+    fn arguments(&self) -> String {
+        self.words.iter().map(|word| format!(" {}", quoted(word))).collect()
+    }
+}
+
+impl std::fmt::Display for CommandLine {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "strongroom{}", self.arguments())
+    }
+}
+
+impl AdviceReader for CommandLine {
+    fn repeat(&self, change: &RequestChange) -> Option<String> {
+        if *change == RequestChange::Transform {
+            return Some("write a file for --transform; see docs/kubernetes-restore.md".to_owned());
+        }
+        let line = self.changed(change)?;
+        Some(match (self.words.is_empty(), line.words.is_empty()) {
+            (true, true) => "repeat the operation".to_owned(),
+            (true, false) => format!("pass{}", plain(&line.arguments())),
+            (false, _) => format!("run:\n    {}", plain(&line.to_string())),
+        })
+    }
+}
