@@ -1,6 +1,7 @@
 //! End-to-end tests, with one directory per subject. The test harness is this package's library.
 
 mod access;
+mod advice;
 mod agent;
 mod bucket;
 mod cli;

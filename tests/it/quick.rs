@@ -4,6 +4,7 @@
 #![allow(dead_code, unused_imports)]
 
 mod access;
+mod advice;
 mod agent;
 mod bucket;
 mod cli;

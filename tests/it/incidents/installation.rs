@@ -13,6 +13,8 @@ use tests::servers::peers;
 use tests::wait::{until, until_true, until_with_timeout};
 use tests::{KubeServer, skip};
 
+pub(crate) use crate::advice::driver::recommended;
+
 /// The user's machine.
 const WORKSTATION: &str = "home";
 const COORDINATORS: [&str; 3] = ["10.0.0.1", "10.0.0.2", "10.0.0.3"];
@@ -282,12 +284,4 @@ fn token(printed: &str) -> &str {
     let mut words = printed.split_whitespace();
     let word = words.find(|word| word.starts_with("strongroom-") && word.len() > 60);
     word.unwrap_or_else(|| panic!("no token: {printed}"))
-}
-
-/// Returns the first `strongroom` command in a message that starts with `command`.
-#[track_caller]
-pub(crate) fn recommended(message: &str, command: &str) -> String {
-    let start = message.find(&format!("strongroom {command}"));
-    let start = start.unwrap_or_else(|| panic!("`{command}` is not recommended: {message}"));
-    message[start..].split(['`', '\n']).next().expect("a command").to_owned()
 }

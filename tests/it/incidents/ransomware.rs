@@ -32,9 +32,9 @@ async fn incident_ransomware_on_a_directory() {
     let (restore, copy) = restore.split_once(" --to ").expect("a directory");
     assert_same(&before, &Tree::read(&site.home().join(copy)));
     let refused = site.try_run(&format!("{restore} --to data")).await;
-    assert!(refused.stderr.contains("--on-conflict skip, overwrite"), "{}", refused.stderr);
+    let (_, overwrite) = refused.stderr.split_once(" anyway, ").expect(&refused.stderr);
     site.end_risk();
-    site.run(&format!("{restore} --to data --on-conflict overwrite")).await;
+    site.run(&recommended(overwrite, "restore")).await;
     site.run(&format!("diff -r data {copy}")).await;
 
     site.back_up().await;

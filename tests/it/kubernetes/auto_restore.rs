@@ -11,6 +11,7 @@ use tests::wait::until_with_timeout;
 use tests::{Agent, KubeProxy, KubeProxyFault, KubeServer, SharedFleet, until};
 use tokio::sync::Notify;
 
+use crate::advice::driver::{Ending, Terminal, follow};
 use crate::kubernetes::backup::{account_with_permissions, items, newest};
 
 const MAPS: &str = "/api/v1/namespaces/nv/configmaps";
@@ -474,4 +475,32 @@ async fn kubernetes_an_agent_without_state_restores_only_outages() {
     })
     .await;
     assert_eq!(noted["point"], Value::Null);
+    follow_finding(&agent, &server, FOLLOWED[0]).await;
+}
+
+/// The findings whose advice these tests follow.
+pub(crate) const FOLLOWED: [&str; 2] = ["controller-in-doubt", "controller-empty"];
+
+/// Runs the restore that a finding recommends, and checks that the controller has its objects.
+async fn follow_finding(agent: &Agent, server: &KubeServer, kind: &str) {
+    let prelude = format!("export KUBECONFIG={:?}", server.kubeconfig("admin"));
+    let mut terminal =
+        Terminal { directory: agent.directory().to_owned(), prelude, ..Terminal::default() };
+    let printed = crate::advice::findings::finding(agent, kind).await;
+    assert_eq!(follow(&mut terminal, printed, 0).await, Ending::Success);
+    assert_eq!(server.get(&format!("{MAPS}/rule-1")).await["data"]["deny"], "all");
+}
+
+#[tests::second_tier]
+async fn kubernetes_advice_restores_an_empty_controller() {
+    let test = "kubernetes_advice_restores_an_empty_controller";
+    let Some((fleet, server, proxy, directory)) = start_controller_cluster(test).await else {
+        return;
+    };
+    let manual = GUARD_CONTROLLER_CONFIG.replace("auto_restore = \"on_empty\"", "");
+    let agent =
+        Agent::enroll_with(&fleet, fleet.cluster(), &directory, &source(&proxy, &manual)).await;
+    lose_everything(&server, &agent).await;
+    set_ready(&server, 3).await;
+    follow_finding(&agent, &server, FOLLOWED[1]).await;
 }

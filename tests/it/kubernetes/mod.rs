@@ -1,7 +1,7 @@
 //! Tests of Kubernetes backup and restore, against real API servers.
 
 mod agent_pod;
-mod auto_restore;
+pub(crate) mod auto_restore;
 pub(crate) mod backup;
 mod cluster_key;
 mod consequences;

@@ -1,5 +1,6 @@
 //! Tests `Restore` resources, with an agent that has only the permissions that `agent rbac` prints.
 
+use std::collections::BTreeSet;
 use std::net::TcpListener;
 use std::process::Command;
 
@@ -8,6 +9,7 @@ use tests::host::binary::workspace;
 use tests::wait::{until, until_true};
 use tests::{Agent, Cli, KubeServer, SharedFleet};
 
+use crate::advice::driver::{Ending, Printed, World, follow};
 use crate::kubernetes::backup::account_with_permissions;
 use crate::kubernetes::shell::assert_mentions;
 
@@ -25,6 +27,15 @@ set_value() {
 value() { kubectl -n $1 get configmap $2 -o jsonpath={.data.value}; }
 "#;
 
+/// A stand-in for Flux's CRD, which the role `edit` covers.
+const FLUX: &str = "---
+{apiVersion: apiextensions.k8s.io/v1, kind: CustomResourceDefinition, metadata: {name: kustomizations.kustomize.toolkit.fluxcd.io},
+  spec: {group: kustomize.toolkit.fluxcd.io, scope: Namespaced, names: {kind: Kustomization, plural: kustomizations},
+  versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}}]}}
+---
+{apiVersion: rbac.authorization.k8s.io/v1, kind: ClusterRole, rules: [{apiGroups: [kustomize.toolkit.fluxcd.io], resources: ['*'], verbs: ['*']}],
+  metadata: {name: flux, labels: {rbac.authorization.k8s.io/aggregate-to-edit: 'true'}}}";
+
 struct Site {
     agent: Agent,
     server: KubeServer,
@@ -39,6 +50,11 @@ fn in_hours(hours: i64) -> String {
 
 impl Site {
     async fn start(test: &str) -> Option<Self> {
+        Self::start_with(test, "").await
+    }
+
+    /// `objects` are created before the agent starts.
+    async fn start_with(test: &str, objects: &str) -> Option<Self> {
         let kubectl = tests::servers::peers::program("kubectl");
         let kubectl = kubectl.map_err(|reason| tests::skip::skip(test, &reason)).ok()?;
         let directory = tempfile::tempdir().unwrap().keep();
@@ -47,6 +63,10 @@ impl Site {
         let mut apply = Command::new(&kubectl);
         apply.env("KUBECONFIG", server.kubeconfig("admin")).env("HOME", &directory);
         apply.args(["apply", "-f"]).arg(workspace().join("deploy/kubernetes/restore-crd.yaml"));
+        if !objects.is_empty() {
+            std::fs::write(directory.join("objects.yaml"), objects).unwrap();
+            apply.arg("-f").arg(directory.join("objects.yaml"));
+        }
         Cli::finish(apply).await.success();
         let fleet = SharedFleet::fleet().await;
         let (cli, setting) = (fleet.admin_cli(), "restore_requests = true\n");
@@ -400,4 +420,118 @@ async fn busy_namespace_never_blocks_another() {
     .await;
     assert_eq!(site.run("value lab web; value shop web").await, "onetwo");
     assert_eq!(site.status("shop", "flood-29").await["phase"], "Pending");
+}
+
+/// The team `shop`, with its last request.
+struct Team<'a> {
+    site: &'a Site,
+    spec: Value,
+    requests: i64,
+}
+
+impl Team<'_> {
+    /// Reads a message, whose instructions name the fields of the next request.
+    fn read(message: &str, is_success: bool) -> Printed {
+        assert!(!message.contains(" --"), "{message}");
+        let sentences = message.split(". ").filter(|it| it.contains("create the request again"));
+        let lines = sentences.map(|sentence| {
+            let fields = sentence.split('`').skip(1).step_by(2).filter(|it| it.contains(": "));
+            format!("{sentence}\n    {{{}}}\n", Vec::from_iter(fields).join(", "))
+        });
+        Printed {
+            is_success,
+            message: message.to_owned(),
+            advice: lines.collect(),
+            ..Printed::default()
+        }
+    }
+
+    async fn is_suspended(&self) -> bool {
+        self.site.run("kubectl -n shop get kustomization web -o jsonpath={.spec.suspend}").await
+            == "true"
+    }
+}
+
+impl World for Team<'_> {
+    async fn run(&mut self, fields: &str) -> Printed {
+        for (field, value) in serde_saphyr::from_str::<serde_json::Map<_, _>>(fields).unwrap() {
+            self.spec[field] = value;
+        }
+        self.requests += 1;
+        self.spec["expires"] = in_hours(self.requests).into();
+        let name = format!("try-{}", self.requests);
+        self.site.submit("shop", &name, &self.spec).await.success();
+        self.site
+            .run(&format!(
+                "kubectl -n shop wait restore/{name} --for condition=Finished --timeout 4m"
+            ))
+            .await;
+        let status = self.site.status("shop", &name).await;
+        assert!(!status.to_string().contains(" --"), "{status:#}");
+        Self::read(status["message"].as_str().unwrap(), status["phase"] == "Succeeded")
+    }
+
+    async fn repair(&mut self) {
+        self.site.run(
+            "kubectl -n shop create rolebinding more --clusterrole cluster-admin --serviceaccount shop:strongroom-restore
+             until kubectl -n shop auth can-i create roles --as system:serviceaccount:shop:strongroom-restore; do sleep 0.2; done").await;
+    }
+
+    async fn inventory(&mut self) -> BTreeSet<String> {
+        let uids =
+            self.site.run("kubectl -n shop get configmaps,secrets -o jsonpath={..uid}").await;
+        uids.split(' ').map(str::to_owned).collect()
+    }
+}
+
+#[tests::second_tier]
+async fn team_follows_advice_and_nothing_stays_paused() {
+    let Some(site) = Site::start_with("team_follows_advice_and_nothing_stays_paused", FLUX).await
+    else {
+        return;
+    };
+    let good = site.change(
+        "opt_in shop shop; set_value shop configmap app one; kubectl -n shop create rolebinding web --clusterrole view --user guest
+         kubectl -n shop create secret generic db; kubectl -n shop label secret db kustomize.toolkit.fluxcd.io/name=web
+         echo '{apiVersion: kustomize.toolkit.fluxcd.io/v1, kind: Kustomization, metadata: {name: web}, spec: {}}' | kubectl -n shop create -f -
+         until kubectl -n shop auth can-i create kustomizations --as system:serviceaccount:shop:strongroom-restore; do sleep 0.2; done").await;
+    let mut team = Team { site: &site, spec: json!({"backup": good}), requests: 0 };
+
+    // The team stops a request while it writes, and then follows the Event.
+    let stall = site.stall_writes().await;
+    site.run("kubectl patch validatingwebhookconfiguration stall --type json -p \
+        '[{op: replace, path: /webhooks/0/failurePolicy, value: Ignore}, {op: replace, path: /webhooks/0/rules/0, value:
+          {apiGroups: [kustomize.toolkit.fluxcd.io], apiVersions: [v1], resources: [kustomizations], operations: [CREATE]}}]'").await;
+    site.change("kubectl -n shop delete kustomization web").await;
+    site.submit("shop", "stopped", &overwrite(&good, 20)).await.success();
+    stall.set_nonblocking(true).unwrap();
+    let connection = until("the write is stalled", async || stall.accept().ok()).await;
+    site.run("kubectl -n shop delete restore stopped").await;
+    drop((connection, stall));
+    let event = until("there is an Event", async || {
+        let message = site.run("kubectl -n shop get events --field-selector reason=Interrupted -o jsonpath={..message}").await;
+        Some(message).filter(|it| !it.is_empty())
+    }).await;
+    assert!(event.starts_with("1 object may still be paused") && !event.contains("web"), "{event}");
+    assert!(team.is_suspended().await);
+    assert_eq!(follow(&mut team, Team::read(&event, false), 0).await, Ending::Success);
+    assert!(!team.is_suspended().await);
+
+    // A quota rejects a Secret that the Kustomization manages.
+    site.change("kubectl -n shop delete kustomization/web secret/db; kubectl -n shop create quota none --hard count/secrets=0
+        until kubectl -n shop get quota none -o jsonpath={.status.used} | grep secrets; do sleep 0.2; done").await;
+    let printed = team.run("{}").await;
+    assert!(team.is_suspended().await, "{printed:#?}");
+    assert_eq!(follow(&mut team, printed, 1).await, Ending::Success);
+    assert!(!team.is_suspended().await);
+
+    // The team may not restore a RoleBinding, and has changed a ConfigMap.
+    site.change("kubectl -n shop delete kustomization/web rolebinding/web quota/none; set_value shop configmap app two").await;
+    team.spec = json!({"backup": good});
+    let conflict = team.run("{}").await;
+    let fields = conflict.advice.lines().nth(1).expect(&conflict.message).to_owned();
+    let printed = team.run(&fields).await;
+    assert!(!printed.is_success && !team.is_suspended().await, "{printed:#?}");
+    assert_eq!(follow(&mut team, printed, 0).await, Ending::Success);
+    assert_eq!(site.run("value shop app").await, "one");
 }

@@ -4,16 +4,19 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use backup::restore::FailureReason;
 use coordinator_core::FleetRecordName;
 use proto::messages::record_signature::{SignedRecord, sign};
 use proto_types::{Code, Level};
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use tests::cli::CliOutput;
 use tests::host::released::{self, LEVEL_0_2_0, ReleasedVersion};
 use tests::wait::{until, until_true};
 use tests::{BootstrappedFleet, Cli, CoordinatorHost, S3, text};
 
 use crate::access::enroll::{EnrolledAgent, cluster_token, enroll_user, loopback};
+use crate::advice::driver::{Ending, Printed, World, follow};
 use crate::bucket::store::is_settled;
 use crate::kubernetes::objects::terminating::paste;
 use crate::retention::pruning::{LAST_TWO, backup_sequences, until_left};
@@ -370,6 +373,54 @@ async fn damaged_catalog_and_unknown_root_need_consent() {
     assert_eq!(view["left_out"], json!(["backups of harbour"]), "{view}");
     assert!(view["generation"] == 1 && view["is_new_user"] == true, "{view}");
     stranger.json(&["user", "add", "dave", "--role", "viewer"]).await;
+}
+
+/// The reasons whose advice the next test follows.
+pub(crate) const REASONS: [FailureReason; 2] =
+    [FailureReason::OldFleetUnconfirmed, FailureReason::IncompleteCatalog];
+
+/// A lost fleet, with the full records of its catalog and their contents.
+struct LostRecords(BucketFleet, Vec<(PathBuf, Vec<u8>)>);
+
+impl World for LostRecords {
+    async fn run(&mut self, command: &str) -> Printed {
+        let mut process = Command::new(self.0.admin.program());
+        process.args(&words(command)[1..]);
+        Printed::of(&self.0.recover_with(process).await)
+    }
+
+    async fn repair(&mut self) {
+        for (path, content) in &self.1 {
+            std::fs::write(path, content).unwrap();
+        }
+    }
+
+    async fn inventory(&mut self) -> BTreeSet<String> {
+        let paths = files(&self.0.bucket).into_iter().map(|path| text(&path).to_owned());
+        paths.filter(|path| !path.contains("/catalog/")).collect()
+    }
+}
+
+#[tests::second_tier]
+async fn advice_leads_a_recovery_past_a_claim_and_a_damaged_catalog() {
+    let mut it = BucketFleet::start(1).await;
+    it.lose_coordinators();
+    std::fs::create_dir_all(it.bucket.join("generations")).unwrap();
+    std::fs::write(it.bucket.join("generations/1"), "another recovery").unwrap();
+    let records =
+        files(&it.bucket.join("catalog")).into_iter().filter(|it| text(it).ends_with("full"));
+    let records = Vec::from_iter(records.map(|path| (path.clone(), std::fs::read(path).unwrap())));
+    records.iter().for_each(|(path, _)| std::fs::remove_file(path).unwrap());
+
+    let first = Printed::of(&it.recover("--yes").await);
+    first.assert_reasons(&REASONS[..1]);
+    let mut world = LostRecords(it, records);
+    assert!(!world.inventory().await.is_empty());
+    let second = world.run(&crate::advice::driver::recommended(&first.advice, "")).await;
+    second.assert_reasons(&REASONS[1..]);
+    assert_eq!(follow(&mut world, second, 0).await, Ending::Success);
+    let it = world.0;
+    assert_eq!(it.restore(&it.admin, "harbour", &it.shares()).await, "first");
 }
 
 #[tests::second_tier]

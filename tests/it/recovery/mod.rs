@@ -1,7 +1,7 @@
 //! Tests of coordinator snapshots and disaster recovery.
 
 mod all_lost;
-mod fleet_recover;
+pub(crate) mod fleet_recover;
 mod fleet_restore;
 mod forced;
 mod key_changes;

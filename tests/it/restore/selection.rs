@@ -100,9 +100,9 @@ async fn overwriting_nonempty_directory_gets_advice() {
     std::fs::create_dir_all(to.join("top/mine")).expect("made");
     for policy in ["overwrite", "fail"] {
         let done = agent.restore(&["--on-conflict", policy], &to).await;
-        let parts = ["there/top", "--on-conflict skip"];
+        let parts = ["there/top", "--exclude /top"];
         done.assert_refused(policy, Code::Conflict, &parts);
-        assert!(!done.error().1.contains("overwrite"), "{done:?}");
+        assert!(!done.error().1.contains("anyway"), "{done:?}");
     }
     let _ = agent.restore(&["--on-conflict", "skip"], &to).await.success();
     assert!(to.join("top/mine").is_dir() && to.join("d/f1").is_file());

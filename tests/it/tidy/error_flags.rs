@@ -45,3 +45,34 @@ fn tidy_errors_declare_the_flags_in_their_messages() {
     assert!(checked > 20, "found only {checked} messages with flags: update this test");
     assert!(undeclared.is_empty(), "call `with_flags` or `with_flags_in`: {undeclared:#?}");
 }
+
+/// Code that compares parts of a message changes its behavior when someone rewords that message.
+#[test]
+fn tidy_restores_do_not_search_their_own_messages() {
+    let texts =
+        ["reason", "note", "warning", "remedy", "cli_message()", "cli_remedy()", "it.message"];
+    let searches = [
+        "contains",
+        "starts_with",
+        "ends_with",
+        "split_once",
+        "strip_prefix",
+        "replace",
+        "trim_start_matches",
+    ];
+    let mut found = Vec::new();
+    for (path, text) in super::workspace_sources() {
+        let is_concerned = ["restore", "undo", "fleet_recovery"].iter().any(|it| path.contains(it));
+        // The findings of automatic restores fill in the placeholders of their templates.
+        if !is_concerned || path.contains("tests") || path.ends_with("auto_restore/findings.rs") {
+            continue;
+        }
+        let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+        let code: String = code.split_whitespace().collect();
+        let calls =
+            texts.iter().flat_map(|text| searches.map(|search| format!("{text}.{search}(")));
+        found
+            .extend(calls.filter(|call| code.contains(call)).map(|call| format!("{path}: {call}")));
+    }
+    assert!(found.is_empty(), "decide by a `FailureReason` or another typed field: {found:#?}");
+}

@@ -80,7 +80,7 @@ async fn kubernetes_bad_input_fails_only_affected_objects() {
         ("core/ConfigMap/shop/parent", "created", ""),
         ("core/ConfigMap/shop/child", "created", ""),
         ("core/ConfigMap/shop/denied", "failed", "not for this cluster"),
-        ("core/ConfigMap/shop/fixed", "failed", "--on-conflict recreate"),
+        ("core/ConfigMap/shop/fixed", "failed", "immutable"),
         ("core/Namespace/stuck", "failed", "(metrics is stale)"),
         ("core/ConfigMap/stuck/inside", "failed", "being terminated"),
     ] {

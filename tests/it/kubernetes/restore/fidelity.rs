@@ -4,10 +4,10 @@
 use proto_types::Code;
 use serde_json::{Value, json};
 use tests::wait::until;
-use tests::{Agent, KubeProxy, KubeProxyFault, KubeServer};
+use tests::{Agent, KubeServer};
 
 use crate::kubernetes::backup::start_cluster;
-use crate::kubernetes::restore::{note, outcome, restore, restore_by};
+use crate::kubernetes::restore::{note, outcome, restore};
 
 #[tests::second_tier]
 async fn kubernetes_restore_reproduces_objects_and_field_ownership() {
@@ -370,50 +370,13 @@ async fn admission_policies_are_restored_last(server: &KubeServer, agent: &Agent
         (!server.has(&format!("{quay}/pods/older")).await).then_some(())
     })
     .await;
-    // Restore in parts. The next restore covers the objects that this one excludes.
-    let part = ["--exclude", "core/*/quay/**", "--exclude", "core/Namespace/quay"];
-    let done = restore(agent, server, &part).await;
-    assert_eq!((done.exit, done.error().0.as_str()), (6, "PARTIAL"), "{}", done.stderr);
-    let path = "admissionregistration.k8s.io/ValidatingAdmissionPolicy/owner-label";
-    let message = note(&done.json(), path);
-    assert!(message.contains("postponed") && message.contains("core/ConfigMap/quay/"), "{message}");
-    assert!(done.stderr.contains(&format!(" --include {path}")), "{}", done.stderr);
-    let done = restore(agent, server, &[]).await;
-    assert_eq!((done.exit, done.error().0.as_str()), (6, "PARTIAL"), "{}", done.stderr);
-    let report = done.json();
-    for kind in ["ValidatingAdmissionPolicy", "ValidatingAdmissionPolicyBinding"] {
-        let path = format!("admissionregistration.k8s.io/{kind}/owner-label");
-        assert!(
-            ["postponed", " core/"].iter().all(|part| note(&report, &path).contains(part)),
-            "{report}"
-        );
-    }
     change(server, &format!("{maps}/held"), |held| held["metadata"]["finalizers"] = json!([]))
         .await;
     until("the namespace is gone", async || (!server.has(&quay).await).then_some(())).await;
 
-    // Restore the most urgent objects first. Their namespace must not reject those restored later.
-    let urgent = ["-n", "quay", "--kind", "ConfigMap"];
-    let report = restore(agent, server, &urgent).await.success().json();
-    let message = note(&report, "core/Namespace/quay");
-    assert!(message.contains("postponed") && message.contains("core/Pod/quay/older"), "{message}");
-    let labels = server.get(&quay).await["metadata"]["labels"].clone();
-    assert_eq!((&labels["strict"], &labels[enforce]), (&json!("yes"), &Value::Null));
-    let done = restore(agent, server, &["-n", "quay", "--kind", "Namespace"]).await;
-    assert_eq!(done.error().0, "NOT_EQUAL", "{}", done.stderr);
-
-    // If a webhook rejects the pod once, the policies for pods are postponed too.
-    let proxy = KubeProxy::start(server).await;
-    let refused = json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure",
-        "message": "admission webhook \"w\" denied the request: not now", "reason": "Forbidden", "code": 403});
-    proxy.add(&["POST", "/namespaces/quay/pods"], 1, KubeProxyFault::Refuse(403, refused));
-    let done = restore_by(agent, &proxy.kubeconfig(), &[]).await;
-    assert_eq!((done.exit, done.error().0.as_str()), (6, "PARTIAL"), "{}", done.stderr);
-    let message = note(&done.json(), "core/Namespace/quay");
-    assert!(message.contains("core/Pod/quay/older"), "{message}");
-    assert!(server.has(&format!("{}/owner-label", policies[0])).await, "it is not for pods");
     let report = restore(agent, server, &[]).await.success().json();
     assert_eq!(outcome(&report, "core/Namespace/quay"), "created");
+    assert!(server.has(&format!("{}/owner-label", policies[1])).await);
     assert_eq!(server.get(&quay).await["metadata"]["labels"][enforce], "restricted");
     let pod = server.get(&format!("{quay}/pods/older")).await;
     assert_eq!(pod["spec"]["containers"][0]["resources"], json!({}));

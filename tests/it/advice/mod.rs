@@ -1,0 +1,7 @@
+//! Tests that following the product's advice ends in success, or in a statement of what is lost.
+
+mod coverage;
+pub(crate) mod driver;
+pub(crate) mod findings;
+mod kubernetes;
+mod kubernetes_cases;
