@@ -12,7 +12,7 @@ pub(crate) fn stdout_closed() -> Error {
     Error::cancelled("standard output was closed")
 }
 
-/// Labels each alternative of an advice.
+/// Labels each alternative in the advice.
 pub(crate) fn help_lines(advice: &str) -> String {
     let label = |line: &str| if line.starts_with(' ') { "" } else { "  help: " };
     advice

@@ -13,7 +13,7 @@ use proto::{ApiError, cli_flags, detail, input_file};
 use proto_types::Code;
 use source_neuvector::FileError;
 
-use crate::restore::CommandLine;
+use crate::command_line::{CommandLine, Program};
 
 /// The result of a client operation.
 pub type Result<T> = std::result::Result<T, Error>;
@@ -36,14 +36,16 @@ pub struct Error {
     suggests_scrub: bool,
     cancelled: bool,
     writes: Option<Box<RestoreWrites>>,
-    advice: Option<Box<WordedAdvice>>,
+    advice: Option<Box<RenderedAdvice>>,
 }
 
 #[derive(Debug, Clone)]
-struct WordedAdvice {
+struct RenderedAdvice {
     advice: Advice,
-    /// The length of its text at the start of the remedy, until it is worded for a particular reader.
+    /// The length of its text at the start of the remedy, until it is rendered for a particular reader.
     default_length: Option<usize>,
+    /// The remedies that need no flag, unless another remedy has replaced them.
+    for_programs: Option<String>,
 }
 
 impl Error {
@@ -103,7 +105,9 @@ impl Error {
     #[must_use]
     pub fn with_remedy(mut self, remedy: impl Into<String>) -> Self {
         (self.remedy, self.suggests_scrub) = (Some(remedy.into()), false);
-        self.advice.iter_mut().for_each(|advice| advice.default_length = None);
+        if let Some(advice) = &mut self.advice {
+            (advice.default_length, advice.for_programs) = (None, None);
+        }
         self
     }
 
@@ -112,7 +116,8 @@ impl Error {
     pub fn with_advice(self, advice: impl Into<Advice>) -> Self {
         let advice = advice.into();
         let text = advice.render(&CommandLine::default());
-        let advice = Some(Box::new(WordedAdvice { advice, default_length: Some(text.len()) }));
+        let (default_length, for_programs) = (Some(text.len()), Some(advice.render(&Program)));
+        let advice = Some(Box::new(RenderedAdvice { advice, default_length, for_programs }));
         Self { advice, ..self.with_remedy(text) }
     }
 
@@ -127,20 +132,20 @@ impl Error {
         self.with_advice(failure)
     }
 
-    /// Words the advice for a reader. Only the first call has an effect.
+    /// Renders the advice for a reader. Only the first call has an effect.
     #[must_use]
     pub fn for_reader(mut self, reader: &dyn AdviceReader) -> Self {
-        if let (Some(worded), Some(remedy)) = (&mut self.advice, &mut self.remedy)
-            && let Some(length) = worded.default_length.take()
+        if let (Some(rendered), Some(remedy)) = (&mut self.advice, &mut self.remedy)
+            && let Some(length) = rendered.default_length.take()
         {
-            remedy.replace_range(..length, &worded.advice.render(reader));
+            remedy.replace_range(..length, &rendered.advice.render(reader));
         }
         self
     }
 
     /// Returns why a restore, an undo or a recovery failed. It is empty if the code says it all.
     pub fn reasons(&self) -> Vec<FailureReason> {
-        self.advice.as_ref().map(|worded| worded.advice.reasons()).unwrap_or_default()
+        self.advice.as_ref().map(|rendered| rendered.advice.reasons()).unwrap_or_default()
     }
 
     pub(crate) fn with_detail(self, key: &'static str, value: &str) -> Self {
@@ -293,7 +298,11 @@ impl Error {
 
     /// Returns the suggested next step, unless the message already includes it.
     pub fn remedy(&self) -> Option<&str> {
-        self.cli_remedy().and_then(cli_flags::steps_without_flags)
+        let advice = self.advice.as_ref().and_then(|it| it.for_programs.as_deref());
+        advice
+            .or(self.cli_remedy())
+            .and_then(cli_flags::steps_without_flags)
+            .filter(|it| !it.is_empty())
     }
 
     /// Returns the remedy for users of the `strongroom` command, including the steps with flags.
@@ -417,7 +426,10 @@ impl From<RestoreError> for Error {
     fn from(error: RestoreError) -> Self {
         let converted = Self::from_chain(error.code(), &error, error.api_error()).found_in_fleet();
         if let Some(advice) = error.advice() {
-            return converted.with_advice(advice);
+            return error
+                .remedy()
+                .into_iter()
+                .fold(converted.with_advice(advice), Self::and_remedy);
         }
         match (error.remedy(), converted.code()) {
             (Some(remedy), _) => converted.with_remedy(remedy),
@@ -515,6 +527,7 @@ mod tests {
         let error = Error::from(RestoreError::Conflicts { count: 1, example, is_fixed: false });
         assert!(error.message().ends_with("for example --diff; nothing was changed"), "{error}");
         assert!(error.cli_remedy().is_some_and(|it| it.ends_with("pass --on-conflict overwrite")));
+        assert_eq!(error.remedy(), None);
         let example = "a (differs; to replace it, pass --force)".to_owned();
         let error = Error::from(RestoreError::Conflicts { count: 1, example, is_fixed: false });
         assert!(error.message().ends_with("a (differs); nothing was changed"), "{error}");

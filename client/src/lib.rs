@@ -28,6 +28,7 @@ mod rpc;
 
 pub mod access;
 pub mod backup;
+mod command_line;
 #[doc(hidden)]
 pub mod connection;
 #[doc(hidden)]

@@ -1,8 +1,14 @@
-//! Words advice for the pages of a restore and of an undo, which have buttons instead of flags.
+//! Renders advice for the pages of a restore and of an undo, which have buttons instead of flags.
 
 use backup::restore::{AdviceReader, ConflictPolicy, Operation, RequestChange};
 
-use crate::pages::restore::CONFLICT_POLICIES;
+/// The values of the restore form's conflict field, with their labels.
+pub(crate) const CONFLICT_POLICIES: [(&str, &str); 4] = [
+    ("fail", "Stop, and change nothing"),
+    ("skip", "Keep the existing item"),
+    ("overwrite", "Save the existing item, then overwrite it"),
+    ("recreate", "Overwrite, and recreate objects if needed"),
+];
 
 /// The user of a page, with the name of the button that repeats its operation.
 pub(crate) struct PageUser {
@@ -18,7 +24,7 @@ impl AdviceReader for PageUser {
                 "Save and undo them too".to_owned()
             }
             (Operation::Undo, RequestChange::Omit(_)) => {
-                return Some("run `strongroom undo` with `--on-conflict skip`".to_owned());
+                return Some("choose Undo everything else".to_owned());
             }
             (Operation::Undo, _) => return None,
             (_, RequestChange::Compare) => "read the preview".to_owned(),
@@ -27,8 +33,8 @@ impl AdviceReader for PageUser {
             }
             (_, RequestChange::Omit(_)) => "clear the failed items in the preview".to_owned(),
             (_, RequestChange::AllowDataLoss) => "allow the data loss".to_owned(),
-            (_, RequestChange::IntoCluster(name)) => {
-                return Some(format!("run the equivalent command with `--into-cluster {name}`"));
+            (_, RequestChange::IntoCluster(_)) => {
+                "\"Allow a target other than the one that was backed up\"".to_owned()
             }
             _ => {
                 return Some(

@@ -154,6 +154,12 @@ impl RestoreJob {
         Some(self.run.get()?.summary.get()?.undo.as_ref()?.id.as_str())
     }
 
+    /// Returns the command that undoes this restore.
+    pub(crate) fn undo_command(&self) -> &str {
+        let undo = self.run.get().and_then(|run| run.summary.get()?.undo.as_ref());
+        undo.map_or("", |undo| &undo.command)
+    }
+
     pub(crate) fn last_undo(&self) -> Option<Arc<UndoJob>> {
         lock(&self.undos).last().cloned()
     }

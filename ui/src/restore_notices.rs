@@ -27,8 +27,12 @@ impl RestoreNotices {
     ) -> Self {
         let messages = distinct_messages(summary, activity).into_iter();
         let pin = summary.trust.as_ref().filter(|trust| trust.needs_pin()).map(|_| {
-    ("neutral", format!("to pin the cluster's signing key on this machine, run `strongroom cluster pin {cluster}`"))
- });
+            let command = format!("strongroom cluster pin {cluster}");
+            (
+                "neutral",
+                format!("to pin the cluster's signing key on this machine, run `{command}`"),
+            )
+        });
         Self {
             messages: messages.map(|(tone, text)| (tone, text.to_owned())).chain(pin).collect(),
             others: Vec::new(),

@@ -117,7 +117,7 @@ pub(crate) fn remedy(error: &Error) -> Option<String> {
     error.cli_remedy().filter(|it| !is_generic(it)).map(sentences).filter(|it| !it.is_empty())
 }
 
-/// Joins the lines of an advice into a paragraph.
+/// Joins the lines of advice into a paragraph.
 pub(crate) fn sentences(advice: &str) -> String {
     Vec::from_iter(advice.lines().filter(|line| !line.is_empty()).map(capitalized)).join(". ")
 }

@@ -1,4 +1,4 @@
-//! Derives remedies from the reasons for a failure, and words them for a reader. Performs no I/O.
+//! Derives remedies from the reasons for a failure, and renders them for a reader. Performs no I/O.
 //!
 //! The types enforce three rules:
 //!
@@ -48,7 +48,7 @@ pub trait AdviceReader {
 
     /// Returns the name by which this reader knows an item.
     fn name(&self, path: &str) -> String {
-        plain(if path.is_empty() { "." } else { path })
+        plain(if path.is_empty() { "the target itself" } else { path })
     }
 }
 
@@ -280,7 +280,7 @@ impl Advice {
             )],
             Reason::Terminating => vec![(
                 Some(
-                    "finishing a deletion can erase data for good: a volume, unless you first set \
+                    "finishing a deletion can permanently erase data: a volume, unless you first set \
                      its reclaim policy to Retain, and anything that a finalizer manages",
                 ),
                 wait("the deletion has finished"),
@@ -302,13 +302,16 @@ impl Advice {
                 (None, impossible(" unchanged, because the API server rejects the content")),
                 (None, run("correct the content", Change::Transform)),
             ],
-            Reason::Unrestorable => vec![(None, impossible(""))],
+            Reason::Unrestorable => {
+                let instead = failure.step.as_ref().map(|step| format!(" this way; {step}"));
+                vec![(None, impossible(&instead.unwrap_or_default()))]
+            }
             Reason::NotDeleted => vec![(
                 Some("deleting the remaining items saves no copy of them"),
                 step("use the target's own console or client to delete what remains", None),
             )],
             Reason::HoldsData => vec![(
-                Some("deleting these can erase a volume or other data for good"),
+                Some("deleting these can permanently erase a volume or other data"),
                 step("check that nobody needs the data, and only then delete them yourself", None),
             )],
             // These end with the failure that causes them.

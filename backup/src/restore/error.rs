@@ -178,13 +178,13 @@ impl RestoreError {
         self.with_details(unchanged)
     }
 
-    /// Gives a target's error its reason. Call it last.
+    /// Gives a target's error its reason. Call it last. Its remedy, if any, is a further alternative.
     #[must_use]
     pub fn because(self, failure: impl Into<Failure>) -> Self {
-        let Self::Target { code, source, .. } = self else { return self };
+        let Self::Target { code, remedy, source } = self else { return self };
         let error = ApiError::new(code, source.to_string()).caused_by(&*source);
         let source = Box::new(ReasonedError { error, failure: failure.into() });
-        Self::Target { code, remedy: None, source }
+        Self::Target { code, remedy, source }
     }
 
     /// Returns the advice for the error's reason, if it has one besides its code.
@@ -247,7 +247,6 @@ impl RestoreError {
             Self::NothingMatches => {
                 Some("list the backup's contents with `strongroom backup show BACKUP --kek FILE`")
             }
-
             Self::ChangedSinceReview(_) => {
                 Some("preview the restore again, and review the new plan")
             }

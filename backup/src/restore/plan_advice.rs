@@ -54,6 +54,8 @@ impl RestorePlan<'_> {
                     FailureReason::LeftPaused => paused.push(path.clone()),
                     FailureReason::DeletionPostponed => {}
                     _ if part.is_indivisible() => return None,
+                    // A conflict policy also skips what no pattern can name, such as the target directory.
+                    FailureReason::Conflict => omitted.extend(paths.remove(path)),
                     _ => omitted.push(paths.remove(path)?),
                 }
             }

@@ -93,7 +93,7 @@ pub(crate) async fn run(mut arguments: UndoArgs, context: &Context) -> Result<()
     let key = arguments.key.read(context)?;
     // Another restore may be the last one by the time that the user follows the advice.
     let id = restore.filter(|_| arguments.id.is_none()).map(|it| it.id.as_str());
-    // An undo prints no command that deletes a claim, even if the user's own could.
+    // An undo prints no command that deletes a PVC, even if the user's own could.
     let words = arguments.words.iter().filter(|word| *word != "--allow-data-loss").cloned();
     let command = CommandLine::new(words).with(id.as_slice());
     let request = UndoRequest {

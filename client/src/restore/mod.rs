@@ -37,7 +37,6 @@ use proto_types::KeyFingerprint;
 pub use source_kubernetes::{KubeContext, list_contexts};
 
 use self::advice::caveats::PlanCaveats;
-pub use self::advice::command_line::CommandLine;
 pub use self::advice::last_complete::CompleteBackup;
 use self::agent_reinstall::RepeatedArgs;
 pub(crate) use self::audit::RestoreAudit;
@@ -65,6 +64,7 @@ pub use self::undo::reviewed::{UndoSummary, summarize_undo};
 pub use self::undo::{UndoObserver, UndoOptions, UndoReport, UndoRequest, UndoTargetView, undo};
 pub use crate::backup::items::targets::ServerAccess;
 use crate::backup::{BackupKey, BackupLocation, TrustView, require_intact};
+pub use crate::command_line::CommandLine;
 use crate::{Client, Error, ProgressUnit, Result, Session};
 
 /// The key of an error's detail with the path of the item that is closest to an unmatched selection.

@@ -23,7 +23,7 @@ pub use http_client::{
     ServerClient, ServerEndpoint, ServerError, ServerRequest, ServerResponse, Token,
 };
 pub use origin::SnapshotOrigin;
-pub use plan_entry::{ServerPlanEntry, WriteFailure, refusal, unusable_snapshot};
+pub use plan_entry::{ServerPlanEntry, WriteFailure, refusal, resumable, unusable_snapshot};
 pub use retry::{SnapshotAttemptError, SnapshotRetryPolicy};
 pub use snapshot_source::{
     ITEMS, KEYS, SnapshotEntryRecord, SnapshotSource, TOKEN, file_of, is_record_of, is_snapshot,

@@ -140,6 +140,12 @@ pub fn refusal(code: Code, message: impl ToString, remedy: &'static str) -> Rest
     RestoreError::Target { code, remedy: Some(remedy), source: message.to_string().into() }
 }
 
+/// Builds an error after which the same restore can succeed, once the user has taken `step`.
+pub fn resumable(code: Code, message: impl ToString, step: &str) -> RestoreError {
+    RestoreError::Target { code, remedy: None, source: message.to_string().into() }
+        .because(FailureReason::of_code(code).with_step(step))
+}
+
 impl From<ServerError> for RestoreError {
     fn from(error: ServerError) -> Self {
         SnapshotAttemptError::Server(error).into()
@@ -159,8 +165,7 @@ impl From<SnapshotAttemptError> for RestoreError {
             }
             Code::Unavailable => {
                 let step = "check that the server is running at that address and has a leader";
-                return refusal(miss.code(), miss, step)
-                    .because(FailureReason::Unavailable.with_step(step));
+                return resumable(miss.code(), miss, step);
             }
             Code::NoSpace | Code::LocalIo => {
                 "set TMPDIR to a writable directory with enough space for an encrypted copy of \

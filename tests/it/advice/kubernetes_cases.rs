@@ -394,4 +394,17 @@ pub(super) const UNDOS: &[Case] = &[
         finally: &["lacks configmap other; k get secret db"; 2],
         ..CASE
     },
+    Case {
+        name: "a restore that only resumed an operator",
+        before: r#"make "{apiVersion: kustomize.toolkit.fluxcd.io/v1, kind: Kustomization, metadata: {name: web}, spec: {path: .}}" \
+            "$(secret db ', labels: {kustomize.toolkit.fluxcd.io/name: web}')""#,
+        accident: r#"k delete kustomization/web secret/db; quota secrets "$(secret db)"
+            restore -n $NS || restore -n $NS --exclude core/Secret"#,
+        command: "undo",
+        reasons: &[Unrestorable],
+        mentions: &["nothing was undone", "pause it"],
+        alternatives: 0,
+        ending: Ending::Statement,
+        ..CASE
+    },
 ];

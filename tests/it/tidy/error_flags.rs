@@ -63,8 +63,9 @@ fn tidy_restores_do_not_search_their_own_messages() {
     let mut found = Vec::new();
     for (path, text) in super::workspace_sources() {
         let is_concerned = ["restore", "undo", "fleet_recovery"].iter().any(|it| path.contains(it));
-        // The findings of automatic restores fill in the placeholders of their templates.
-        if !is_concerned || path.contains("tests") || path.ends_with("auto_restore/findings.rs") {
+        // Findings are stored as text, and those of automatic restores fill in placeholders.
+        let has_findings = path.starts_with("coordinator/") || path.ends_with("findings.rs");
+        if !is_concerned || path.contains("tests") || has_findings {
             continue;
         }
         let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();

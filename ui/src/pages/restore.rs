@@ -12,6 +12,7 @@ use client::restore::{KubeContext, before_deletion, before_loss, list_contexts};
 use client::{Error, Observer, Result};
 use proto_types::BackupId;
 
+use crate::advice::CONFLICT_POLICIES;
 use crate::layout::{IN_PROGRESS, Reply};
 use crate::params::Params;
 use crate::request::PageRequest;
@@ -42,13 +43,6 @@ const RARE_FIELDS: [&str; 9] = [
     "neuvector-wait",
     "keep-sessions",
     "without-newer-resources",
-];
-
-pub(crate) const CONFLICT_POLICIES: [(&str, &str); 4] = [
-    ("fail", "Stop, and change nothing"),
-    ("skip", "Keep the existing item"),
-    ("overwrite", "Save the existing item, then overwrite it"),
-    ("recreate", "Overwrite, and recreate objects if needed"),
 ];
 
 #[derive(Template)]
@@ -190,7 +184,6 @@ async fn find_before_deletion(
         before_deletion(&options.session, &cluster, key, &(options.parse_restore)(&args)?).await
     });
     let found = search.await??;
-
     let backup = BackupId::new(&found.cluster, found.sequence).to_string();
     request.activity.note(&format!("{backup} was chosen because {}", found.cause));
     found.warnings.iter().for_each(|warning| request.activity.warn(warning));

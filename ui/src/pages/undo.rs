@@ -1,13 +1,13 @@
 //! The plan, the confirmation, the progress and the result of the undo of a restore.
 
-use crate::advice::PageUser;
 use askama::Template;
-use backup::restore::Operation;
+use backup::restore::{FailureReason, Operation};
 use client::restore::{ConflictPolicy, UndoAction, UndoSummary};
 use client::{Error, Result};
 use proto_types::Code;
 
 use crate::activity::ActivitySnapshot;
+use crate::advice::PageUser;
 use crate::layout::{IN_PROGRESS, Reply};
 use crate::params::Pager;
 use crate::request::PageRequest;

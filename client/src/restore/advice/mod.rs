@@ -2,7 +2,6 @@
 
 pub(crate) mod absent;
 pub(crate) mod caveats;
-pub(crate) mod command_line;
 pub(crate) mod last_complete;
 pub(crate) mod later_backups;
 pub(crate) mod verdict;

@@ -234,8 +234,9 @@ pub async fn undo(
         refuse_conflicts(&report, &journal.header.targets)?;
         let has_kept = report.items(UndoAction::Keep).next().is_some();
         if has_kept && !report.has_changes() && journal.header.has_kept {
-            return Err(already_undone(", except for the items that the plan keeps")
-                .with_advice(report.advice()));
+            let error = already_undone(", except for the items that the plan keeps");
+            let advice = Some(report.advice()).filter(|it| !it.reasons().is_empty());
+            return Err(advice.into_iter().fold(error, Error::with_advice));
         }
         let remains =
             report.items(UndoAction::Keep).filter(|item| item.failure.is_some()).count() as u64;
@@ -264,7 +265,6 @@ pub async fn undo(
         journal.save(JournalState::PartlyUndone, clock.now())?;
         audit.record_started(report.counts()).await;
         report.changed = true;
-
         apply(session, &mut parts, &journal.header.targets, &mut report)
             .await
             .map_err(Error::resumable)?;

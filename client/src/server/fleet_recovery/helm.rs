@@ -122,10 +122,11 @@ impl HelmTarget {
         let cause = blocker.filter(|it| it.code() == Code::Unavailable);
         let cause = cause.map(|it| format!(": {}", it.cli_message())).unwrap_or_default();
         let message = format!("pod {pod} did not start a coordinator within five minutes{cause}");
-        Err(Error::new(Code::Unavailable, message).with_remedy(format!(
-            "check `kubectl get pods -n {namespace}` and `kubectl logs -n {namespace} {pod}`, then \
-             run this command again. Every replica must be running, with an empty volume"
-        )))
+        let step = format!(
+            "every replica must be running, with an empty volume; to find the cause, check \
+             `kubectl get pods -n {namespace}` and `kubectl logs -n {namespace} {pod}`"
+        );
+        Err(Error::new(Code::Unavailable, message).with_remedy(step).resumable())
     }
 
     fn note(&self, message: &str) {
@@ -139,8 +140,8 @@ impl HelmTarget {
         let message =
             format!("cannot recover into this release: pod {pod} still has a coordinator");
         Error::new(Code::Conflict, message).with_remedy(
-            "see docs/helm.md#replacing-a-lost-volume. To recover from the bucket instead, \
-             uninstall the release, delete its PVCs, and install it again",
+            "see docs/helm.md#replacing-a-lost-volume. Recovering from the bucket instead erases \
+             that coordinator's data; for that, uninstall the release, delete its PVCs, and install it again",
         )
     }
 }

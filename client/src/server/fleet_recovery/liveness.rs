@@ -25,9 +25,13 @@ const SILENCE_MS: u64 = FLEET_RECORD_INTERVAL_MS + 2 * 60 * 1000;
 const LISTING_INTERVAL_MS: u64 = 10_000;
 
 fn still_running(evidence: &str) -> Error {
-    Error::new(Code::Conflict, format!("cannot recover a fleet that is still running: {evidence}"))
-        .with_advice(FailureReason::Blocked.with_step("to replace these coordinators, stop all of them"))
- .and_remedy("to replace only some, see `strongroom node remove`. To rehearse a recovery, see docs/operations/all-lost.md")
+    let message = format!("cannot recover a fleet that is still running: {evidence}");
+    let step = "to replace these coordinators, stop all of them";
+    let others = "to replace only some, see `strongroom node remove`. To rehearse a recovery, see \
+                  docs/operations/all-lost.md";
+    Error::new(Code::Conflict, message)
+        .with_advice(FailureReason::Blocked.with_step(step))
+        .and_remedy(others)
 }
 
 /// Fails if any old coordinator responds, at a recorded address or at one in the user's login.
@@ -108,8 +112,9 @@ pub(super) async fn plan_claim(
 
 /// Adds the advice for a bucket that another recovery has claimed.
 pub(super) fn other_recovery(error: Error) -> Error {
-    let step = "continue that recovery, or else stop its coordinators";
-    error.with_advice(FailureReason::OldFleetUnconfirmed.with_step(step))
+    let step = "to replace that recovery, stop its coordinators permanently";
+    let error = error.with_advice(FailureReason::OldFleetUnconfirmed.with_step(step));
+    error.and_remedy("to keep that recovery, continue it with its own directory or release")
 }
 
 /// Returns how long to watch the bucket. `written` is the newest record's time, if it is known.

@@ -216,9 +216,7 @@ impl RecoveryTarget for MachineTarget {
         }
         write_atomically(&path, merged.to_string().as_bytes())?;
         let message = format!("the new settings in {} need a restart", escape::path(&path));
-        Err(Error::new(Code::Conflict, message)
-            .with_remedy("restart the coordinator")
-            .and_remedy(super::REPEAT))
+        Err(Error::new(Code::Conflict, message).with_remedy("restart the coordinator").resumable())
     }
 
     fn save_members(&self, old: &[RecordedMember]) -> Result<()> {

@@ -27,13 +27,13 @@ pub(super) async fn run(
     claim: PlannedClaim,
     options: &RecoveryOptions,
 ) -> Result<Vec<String>> {
-    let mut objects = catalog::read_records(first, Some(claim.after)).await.map_err(|error| {
-        let step = "the new coordinator needs bucket credentials that allow writes. Correct them in the \
-                    environment, the settings file or the Helm release's Secret";
- match error.code() {
-   Code::Conflict => other_recovery(error.into()),
-   _ => Error::from(error).with_advice(FailureReason::Blocked.with_step(step)),
- } })?;
+    let step = "the new coordinator needs bucket credentials that allow writes. Correct them in \
+                the environment, the settings file or the Helm release's Secret";
+    let records = catalog::read_records(first, Some(claim.after)).await;
+    let mut objects = records.map_err(|error| match error.code() {
+        Code::Conflict => other_recovery(error.into()),
+        _ => Error::from(error).with_advice(FailureReason::Blocked.with_step(step)),
+    })?;
     // Only reads that follow the claim are safe from the old fleet's deletes (invariant B7).
     if read_newest_claim(bucket).await? < claim.least {
         let message = format!("the new coordinator's claim is not listed in {}", bucket.url());

@@ -14,6 +14,7 @@ pub(crate) mod namespace_owner;
 pub(crate) mod normalize;
 pub(crate) mod object_diff;
 pub(crate) mod operator_rules;
+pub(crate) mod references;
 pub(crate) mod rollout;
 pub(crate) mod run_detection;
 pub(crate) mod terminating;

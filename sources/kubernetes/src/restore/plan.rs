@@ -83,6 +83,8 @@ pub(super) struct TargetDetails {
     pub(super) owner_uids: Vec<String>,
     /// Whether the live object has no status.
     pub(super) lacks_status: bool,
+    /// Whether an earlier restore left the live object paused.
+    pub(super) is_paused: bool,
     /// Whether an earlier restore still owns fields of the live object.
     pub(super) is_owned_by_restore: bool,
     /// Whether a restore created the object without its admission settings, which are added at the
@@ -144,7 +146,7 @@ pub struct KubePlan {
     /// The objects that are not written, but lose fields under a restored CRD.
     pub(super) pruned_objects: Vec<PrunedObject>,
     /// The reasons why overwritten objects must not be deleted and created again.
-    pub(super) recreation_obstacles: HashMap<ObjectName, String>,
+    pub(super) recreation_obstacles: HashMap<ObjectName, (FailureReason, String)>,
 }
 
 impl KubePlan {

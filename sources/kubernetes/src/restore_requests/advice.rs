@@ -1,4 +1,4 @@
-//! Words advice for a team, which has the fields of a request instead of flags. Performs no I/O.
+//! Renders advice for a team, which has the fields of a request instead of flags. Performs no I/O.
 
 use backup::restore::{AdviceReader, ConflictPolicy, RequestChange};
 

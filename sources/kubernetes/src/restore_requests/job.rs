@@ -115,7 +115,6 @@ impl From<RestoreError> for Refusal {
                 "The backup has no objects to restore.",
             ),
             RestoreError::Unfinished { source, .. } => (*source).into(),
-
             error => Self::internal(error.code(), &error),
         }
     }
@@ -322,7 +321,6 @@ impl RequestJob<'_> {
             reason,
             "finished a restore request"
         );
-
         // Clients wait for the status, so it is written last.
         self.key.emit(&self.api, reason, &status.event(), code.is_some()).await;
         self.key.write_status(&self.api, &status, ("uid", request)).await
@@ -381,7 +379,7 @@ fn refuse_conflicts(plan: &RestorePlan<'_>, status: &mut RestoreStatus) -> Resul
         conflicts => {
             status.advice = plan.conflict_advice();
             let message = format!(
-                "The namespace has a different version of {}.{} ",
+                "The namespace has a different version of {}.{}",
                 count(conflicts, "object"),
                 status.example("Conflict")
             );

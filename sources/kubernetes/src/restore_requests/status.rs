@@ -180,7 +180,6 @@ impl RestoreStatus {
         objects.truncate(OBJECTS_MAX);
         let omitted = (omitted > 0).then(|| format!("status.objects omits {omitted} more objects"));
         let notes = report.iter().flat_map(|it| it.missing_data.iter().chain(&it.notes)).cloned();
-
         let warnings = omitted.into_iter().chain(notes).chain(plan.unvalidated_reason());
         let warnings = warnings.chain(plan.warnings()).take(WARNINGS_MAX);
         (self.objects, self.warnings) = (objects, warnings.map(|it| shortened(&it)).collect());

@@ -165,7 +165,8 @@ fn line(
     match (piece.obstacle, undecrypted) {
         _ if piece.comparison == KeyComparison::Equal => {}
         (Some(reason), _) => {
-            (line.action, line.reason) = (RestoreAction::Refused, reason.to_owned())
+            (line.action, line.reason) = (RestoreAction::Refused, reason.to_owned());
+            line.refusal = FailureReason::Unrestorable;
         }
         (None, Some((field, undecrypted))) => {
             (line.action, line.reason) = (

@@ -8,7 +8,7 @@ use backup::restore::RestoreError;
 use proto_types::Code;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use source_http::{ServerError, SnapshotAttemptError, refusal};
+use source_http::{ServerError, SnapshotAttemptError, resumable};
 use vault_format::vault::VaultSealConfig;
 
 use super::super::api::{VaultNode, VaultSealStatus};
@@ -236,9 +236,9 @@ pub(super) async fn wait_until_serving(
             let message = timeout_message(wait.limit, &missing, lacks_leader, wait.audit_files);
             let message =
                 instructions.iter().fold(message, |message, next| format!("{message}; {next}"));
-            let remedy = "check the Vault logs, then run the same command again. See \
-             docs/operations/vault-lost.md for common causes";
-            return Err(refusal(Code::Unavailable, message, remedy));
+            let step =
+                "fix the cause in the Vault logs; docs/operations/vault-lost.md lists common ones";
+            return Err(resumable(Code::Unavailable, message, step));
         }
         if reported.elapsed() >= REPORT_INTERVAL {
             reported = Instant::now();

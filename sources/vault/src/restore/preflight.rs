@@ -7,7 +7,7 @@ use backup::restore::RestoreError;
 use proto_types::{ByteCount, Code};
 use serde_json::Value;
 use source_http::{
-    ServerClient, SnapshotAttemptError, SnapshotRetryPolicy, Token, blocking, refusal,
+    ServerClient, SnapshotAttemptError, SnapshotRetryPolicy, Token, blocking, refusal, resumable,
 };
 use vault_format::vault::{DamagedEntry, DecryptedVault, VaultOutline};
 
@@ -210,9 +210,9 @@ fn safety_snapshot_error(error: SnapshotAttemptError, node: &VaultNode) -> Resto
              unavailable ({})",
             detail.trim_start_matches(vault_format::ArchiveError::TRUNCATED)
         );
-        let remedy = "check the Vault log, and that Vault can reach the transit server or KMS in \
-             its `seal` stanza with valid credentials; then run the same command again";
-        return refusal(error.code(), message(&cause), remedy);
+        let step = "check the Vault log, and that Vault can reach the transit server or KMS in \
+             its `seal` stanza with valid credentials";
+        return resumable(error.code(), message(&cause), step);
     }
     match RestoreError::from(error) {
         RestoreError::Target { code, remedy, source } => {

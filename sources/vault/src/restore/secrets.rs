@@ -426,8 +426,11 @@ impl VaultSecretsRestore<'_> {
                         && secret.current > 1
                         && (*version > 1 || !error.is_forbidden()) =>
                 {
-                    return Err(WriteFailure::from(error).during(&format!(
- "cannot write version {version} of {}, so Vault may now serve an outdated value", secret.current)));
+                    let operation = format!(
+                        "cannot write version {version} of {}, so Vault may now serve an outdated value",
+                        secret.current
+                    );
+                    return Err(WriteFailure::from(error).during(&operation));
                 }
                 (Err(KvWriteError::Server(error)), KvWrite::Meanwhile(_)) => {
                     return Err(WriteFailure::from(error).during(

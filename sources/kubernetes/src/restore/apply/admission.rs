@@ -159,7 +159,6 @@ impl PlanExecutor<'_> {
         for index in indexes {
             let object = &self.plan.objects[index];
             let Some(first) = done.get_mut(&index) else { continue };
-
             if self.dry_run {
                 first.prediction.steps.push("its admission settings are restored last".to_owned());
                 continue;

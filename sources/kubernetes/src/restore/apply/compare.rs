@@ -139,6 +139,8 @@ pub(crate) struct ObjectObservation {
     pub(crate) is_owned_by_restore: bool,
     /// See [`managed_fields::is_unfinished`].
     pub(crate) is_unfinished: bool,
+    /// Whether an earlier restore left it paused.
+    pub(crate) is_paused: bool,
     /// For a terminating object, the reasons why its deletion is blocked.
     pub(crate) waits_for: Vec<String>,
 }
@@ -153,6 +155,7 @@ impl ObjectObservation {
         lacks_status: false,
         is_owned_by_restore: false,
         is_unfinished: false,
+        is_paused: false,
         waits_for: Vec::new(),
     };
 
@@ -189,6 +192,7 @@ impl ObjectObservation {
         let owner_uids = owner_uids(&existing);
         let is_released = assigned_fields::is_released(&kind.name, &existing);
         let lacks_status = status::is_missing(&existing);
+        let is_paused = super::pause::is_patched(&existing);
         let (is_owned_by_restore, is_unfinished) = (
             managed_fields::is_owned_by_restore(&existing),
             managed_fields::is_unfinished(&existing),
@@ -237,6 +241,7 @@ impl ObjectObservation {
             lacks_status,
             is_owned_by_restore,
             is_unfinished,
+            is_paused,
             waits_for,
         }
     }

@@ -203,7 +203,6 @@ impl AppliedPlan {
         }
         volume_data::add_to(&mut report, plan);
         self.deletions.add_to(&mut report);
-
         if !waiting.is_empty() {
             report.details.insert("waiting".to_owned(), waiting.into());
         }
@@ -231,7 +230,6 @@ pub(super) struct ObjectResult {
     pub(super) lacks: Vec<String>,
     /// See [`PlannedObject::is_unfinished`].
     pub(super) is_unfinished: bool,
-
     /// Whether reverting the temporary patch has been attempted.
     pub(super) is_resumed: bool,
     pub(super) prediction: Prediction,

@@ -69,8 +69,10 @@ impl PlanExecutor<'_> {
                 && !matches!(result.outcome, ItemOutcome::Skipped | ItemOutcome::Failed);
             if is_pending && object.adapted.is_backed_up_paused {
                 (result.outcome, result.is_resumed) = (ItemOutcome::Failed, true);
-                result.failure = Some(FailureReason::Unrestorable.into());
-                result.lacks.push("it is still paused, because this backup was taken during an unfinished restore; to resume it, restore the backup that was used then".to_owned());
+                let step = "to resume it, restore the backup that the unfinished restore used";
+                result.failure = Some(FailureReason::Unrestorable.with_step(step));
+                let note = "it is still paused, because this backup was taken during an unfinished restore";
+                result.lacks.push(note.to_owned());
             }
             // A write can fail after its first request has paused the object.
             let may_be_paused = object.adapted.always_resume

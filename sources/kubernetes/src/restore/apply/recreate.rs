@@ -44,11 +44,12 @@ impl PlanExecutor<'_> {
         message: &str,
     ) -> Result<Result<Value, ApiFailure>, ObjectResult> {
         let of_others = || self.plan.recreation_obstacles.get(&object.name).cloned();
-        if let Some(obstacle) =
-            decide::deletion_obstacle(&kind.name, &live.value()).or_else(of_others)
+        let own = decide::deletion_obstacle(&kind.name, &live.value());
+        if let Some((reason, obstacle)) =
+            own.map(|it| (FailureReason::Unrestorable, it)).or_else(of_others)
         {
             let note = format!("{message}; it is not recreated, because {obstacle}");
-            return Err(ObjectResult::failed(FailureReason::Unrestorable, note));
+            return Err(ObjectResult::failed(reason, note));
         }
         if self.policy != ConflictPolicy::Recreate {
             return Err(ObjectResult::failed(FailureReason::Immutable, message));

@@ -155,7 +155,6 @@ fn refine(plan: &KubePlan, predicted: &AppliedPlan) -> KubeValidation {
     }));
     let unvalidated_reason = unvalidated.first().map(|(path, cause)| {
         let objects = count(unvalidated.len() as u64, "object");
-
         format!("the API server cannot check {objects} in advance, such as {path} ({cause})")
     });
     let is_read_only = plan.validation.is_read_only;

@@ -14,7 +14,7 @@ use super::ObjectResult;
 use super::admission::ADMISSION_GROUP;
 use crate::objects::json_fields::{elements, text};
 use crate::objects::name::{KindName, ObjectName};
-use crate::restore::consequences::references::{self, Reference};
+use crate::objects::references::{self, Reference};
 use crate::restore::plan::{KubePlan, PlannedObject};
 use crate::restore::rules::{decide, helm_record};
 

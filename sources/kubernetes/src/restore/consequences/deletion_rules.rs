@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use backup::restore::RestoreAction;
 
 use super::ownership::OwnershipGraph;
-use super::references::{self, Reference};
 use crate::objects::name::{KindName, ObjectName};
+use crate::objects::references::{self, Reference};
 use crate::restore::plan::PlannedObject;
 use crate::restore::rules::decide;
 

@@ -8,7 +8,6 @@ pub(crate) mod deletion_rules;
 #[cfg(test)]
 mod deletion_rules_tests;
 pub(crate) mod ownership;
-pub(crate) mod references;
 mod scale_down;
 mod schema_change;
 
@@ -265,6 +264,10 @@ async fn check_cascades(plan: &mut KubePlan, options: &KubeOptions) {
             let by_rule = rules.reason_to_keep(&root.kind, &[], &live.value(), false);
             by_rule.filter(|_| root.kind.is_extension()).or_else(|| graph.operator_obstacle(root))
         });
+        let failure = match (&of_operator, claim) {
+            (None, Some(_)) => FailureReason::DataLoss,
+            _ => FailureReason::Unrestorable,
+        };
         let obstacle = of_operator.or(claim.map(|claim| {
             format!(
                 "deleting it would also delete {claim}{}",
@@ -288,7 +291,9 @@ async fn check_cascades(plan: &mut KubePlan, options: &KubeOptions) {
                 plan.deletions.retain(|deletion| deletion.name != *root);
                 plan.warnings.push(format!("{root} is not deleted, because {obstacle}"));
             }
-            Err(obstacle) => drop(plan.recreation_obstacles.insert(root.clone(), obstacle)),
+            Err(obstacle) => {
+                drop(plan.recreation_obstacles.insert(root.clone(), (failure, obstacle)))
+            }
         }
     }
 }

@@ -6,7 +6,6 @@ use futures::{StreamExt, stream};
 use serde_json::Value;
 
 use super::deletion_rules::is_container;
-use super::references::{self, Reference};
 use super::scale_down;
 use crate::KubeSelectionPolicy;
 use crate::api::kinds::{ServedKind, name_of};
@@ -17,6 +16,7 @@ use crate::config::select::is_mirror_kind;
 use crate::objects::json_fields::{elements, text};
 use crate::objects::name::{KindName, ObjectName};
 use crate::objects::operator_rules::BUILT_IN;
+use crate::objects::references::{self, Reference};
 use crate::objects::{generated, rollout, terminating};
 use crate::restore::plan::PlannedDeletion;
 use crate::restore::rules::decide;

@@ -332,7 +332,8 @@ pub(crate) fn finish(objects: &mut [PlannedObject], options: &KubeOptions) {
             pause.is_applied = object.action == RestoreAction::Create || !pause.is_rollout;
         }
         if object.action == RestoreAction::Skip
-            && object.target.live.as_ref().is_some_and(|it| is_patched(&it.value()))
+            && object.target.live.is_some()
+            && object.target.is_paused
         {
             object
                 .backup

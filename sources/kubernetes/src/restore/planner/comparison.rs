@@ -110,6 +110,7 @@ impl PlannedObject {
         (self.target.uid, self.target.owner_uids) = (seen.uid, seen.owner_uids);
         self.target.is_released = seen.is_released;
         self.target.lacks_status = seen.lacks_status;
+        self.target.is_paused = seen.is_paused;
         self.target.is_owned_by_restore = seen.is_owned_by_restore;
         let detail = match &seen.live {
             Some(live) => format!(": {}", live.differing_fields(self).join(", ")),

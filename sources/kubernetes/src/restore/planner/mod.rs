@@ -81,7 +81,6 @@ pub(super) async fn plan(
     comparison::compare(&mut plan, options).await?;
     apply_guards(&mut plan, backup, options, &identity, &snapshots).await?;
     plan.warnings.extend(classes.warnings(&plan.objects, options));
-
     drop_unneeded_dependencies(&mut plan);
     plan.warnings.extend(adapt::warnings(&plan.objects, options));
     plan.waves = order::waves(&ordered(&plan.objects, &plan.kinds, &defined));

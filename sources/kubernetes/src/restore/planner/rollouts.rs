@@ -15,7 +15,8 @@ use crate::restore::plan::{ObjectAdaptation, TemporaryPatch};
 use crate::restore::rules::label_query::StructuredSelector;
 
 pub(crate) const EXISTING_PODS_WARNING: &str = "its rollout is paused or partitioned, so existing pods may keep their \
-    template; to restore the pods too, delete it with its pods and restore it again";
+    template. Deleting a StatefulSet can also delete its PVCs; if that is safe, you can restore \
+    the pods too: delete it with its pods and restore it again";
 
 /// Returns the form in which the workload's controller must see it first, if there is one. Warns about
 /// pods that will not get the template that they had.

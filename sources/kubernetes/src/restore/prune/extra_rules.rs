@@ -312,7 +312,8 @@ impl ExtraVerdicts {
                     "it is part of the history of a Helm release in the backup".to_owned(),
                 );
             }
-            let reason = "its Helm release has objects that are not deleted; run `helm uninstall`";
+            let reason = "its Helm release has objects that are not deleted; `helm uninstall` \
+                          deletes all of them, including any PVCs";
             remaining.contains(&release).then(|| reason.to_owned())
         });
     }

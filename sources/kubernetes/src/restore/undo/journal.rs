@@ -35,6 +35,9 @@ pub(crate) struct ClusterChanges {
     pub(crate) objects: BTreeMap<String, ObjectChange>,
     /// The paths of the objects that already existed, and to which the restore may give an owner.
     pub(crate) dependents: BTreeSet<String>,
+    /// The paths of the objects that an earlier restore left paused, and that are only resumed.
+    #[serde(default)]
+    pub(crate) resumed: BTreeSet<String>,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -170,6 +173,7 @@ impl KubernetesRestore<'_> {
             cluster: ClusterIdentity::of(&plan.api).await?,
             objects: BTreeMap::new(),
             dependents: BTreeSet::new(),
+            resumed: BTreeSet::new(),
         };
         let mut record =
             safety::safety_record(changes.cluster_uid(), safety::objects_to_save(plan));
@@ -187,6 +191,12 @@ impl KubernetesRestore<'_> {
             if !object.action.writes() || !existed && object.action != RestoreAction::Create {
                 if object.target.uid.is_some() && !object.backup.owners.is_empty() {
                     changes.dependents.insert(object.path.clone());
+                }
+                let refined = plan.validation.refined.get(&object.name);
+                if object.target.is_paused
+                    && refined.is_some_and(|it| it.0 == RestoreAction::Adjust)
+                {
+                    changes.resumed.insert(object.path.clone());
                 }
                 continue;
             }

@@ -104,6 +104,13 @@ pub async fn plan_undo<'p>(
         };
         items.entry(name).and_modify(|item| item.remain(failure, reason));
     }
+    for name in changes.resumed.iter().filter_map(|path| ObjectName::parse(path.as_bytes())) {
+        let mut item = UndoItem::new(name.to_string(), UndoAction::Keep, "");
+        let failure =
+            FailureReason::Unrestorable.with_step("pause it with its operator's own tools");
+        item.remain(failure, "the restore resumed it, and an undo pauses nothing");
+        items.insert(name, item);
+    }
     let (backup, kept_extras) = (inputs.record, Vec::new());
     let restore =
         KubernetesRestore { backup, plan, kept_extras, options, wait: None, applied: None };
@@ -314,9 +321,7 @@ fn group_releases(objects: &mut [ChangedObject], policy: ConflictPolicy) {
             && !earlier.contains_key(release)
             && policy != ConflictPolicy::Fail
         {
-            let reason =
-                "Helm upgraded its release after the restore; to remove it, run `helm uninstall`";
-            object.never_delete = Some(reason.to_owned());
+            object.never_delete = Some("Helm upgraded its release after the restore".to_owned());
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Refuses a Consul restore under a running Vault. Performs no I/O.
 
-use backup::restore::RestoreError;
+use backup::restore::{FailureReason, RestoreError};
 use proto_types::Code;
 use source_http::refusal;
 
@@ -29,10 +29,13 @@ impl ConsulOverrides {
                 "a running Vault stores its data in this Consul under {prefix:?}, and would keep \
                  serving it from its cache; nothing was changed"
             ),
-            "stop all Vault nodes, wait 30 s for their lock to expire, and run the restore again. \
-             To restore anyway, pass --allow-running-vault and restart Vault afterward",
+            "to restore while Vault runs, pass --allow-running-vault and restart Vault afterward",
         )
-        .unchanged())
+        .unchanged()
+        .because(
+            FailureReason::Blocked
+                .with_step("stop all Vault nodes, and wait 30 s for their lock to expire"),
+        ))
     }
 }
 

@@ -215,7 +215,7 @@ impl TargetRestore for ConsulSnapshotRestore<'_> {
         }
         let mut warnings = Vec::new();
         let is_revived = |it: &&ServerPlanEntry| {
-            it.reason == ONLY_IN_BACKUP && it.path.starts_with("acl/token/")
+            it.action == RestoreAction::Create && it.path.starts_with("acl/token/")
         };
         match self.objects.iter().filter(is_revived).count() as u64 {
             0 => {}

@@ -7,7 +7,9 @@ use backup::progress::Progress;
 use backup::restore::{RestoreAction, RestoreError};
 use http::Method;
 use proto_types::Code;
-use source_http::{ServerError, SnapshotAttemptError, SnapshotRetryPolicy, Token, refusal};
+use source_http::{
+    ServerError, SnapshotAttemptError, SnapshotRetryPolicy, Token, refusal, resumable,
+};
 
 use super::{FullVaultRestore, InitialVaultState, SETTLE_TIMEOUT};
 use crate::api::{Canary, FORCE, SNAPSHOT, VaultEndpoints, root_token};
@@ -163,7 +165,7 @@ impl FullVaultRestore<'_> {
         let remedy = match status {
             Some(300..400) => "pass the address of each Vault node with --vault-address",
             _ if !is_refused || error.to_string().contains("timeout") => READ_TIMEOUT_REMEDY,
-            _ => "check the Vault log, then run the same command again",
+            _ => return resumable(error.code(), text, "fix the cause in the Vault log"),
         };
         refusal(error.code(), text, remedy)
     }

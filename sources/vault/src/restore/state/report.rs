@@ -1,6 +1,6 @@
 //! Verifies a full Vault restore against the backup and builds the report.
 
-use backup::restore::{FailureReason, ItemOutcome, RestoreAction, TargetReport};
+use backup::restore::{Failure, FailureReason, ItemOutcome, RestoreAction, TargetReport};
 use backup::text::escape;
 use proto_types::{Code, count};
 use source_http::{KEYS, ServerPlanEntry};
@@ -43,11 +43,14 @@ impl FullVaultRestore<'_> {
         match self.state_now().await {
             Ok(now) => self.verify(&now, &mut report),
             Err(reason) => {
-                let step = (reason == NO_TOKEN).then(|| format!("the snapshot was loaded, so do not restore it again. To get a token, {REGAIN_ACCESS}"));
-                let failure = backup::restore::Failure { reason: FailureReason::Unverified, step };
+                let step = reason.is_none().then(|| {
+                    format!("the snapshot was loaded, so do not restore it again. To get a token, {REGAIN_ACCESS}")
+                });
+                let note = reason.as_deref().unwrap_or(NO_TOKEN);
+                let item = self.line.report_with(ItemOutcome::NotCompared, note);
                 report
                     .items
-                    .push(self.line.report_with(ItemOutcome::NotCompared, reason).because(failure))
+                    .push(item.because(Failure { reason: FailureReason::Unverified, step }));
             }
         }
         self.report_caveats(&mut report);
@@ -123,18 +126,18 @@ impl FullVaultRestore<'_> {
         prefix.is_some() && prefix != self.keys.key_prefix.as_ref()
     }
 
-    /// Takes a snapshot of the restored state with any token that works.
-    async fn state_now(&self) -> Result<InspectedSnapshot, String> {
-        let mut reason = NO_TOKEN.to_owned();
+    /// Takes a snapshot of the restored state with any token that works. The error is `None` if none does.
+    async fn state_now(&self) -> Result<InspectedSnapshot, Option<String>> {
+        let mut reason = None;
         for token in self.connection.tokens_after() {
             match preflight::snapshot(&self.connection, token).await {
                 Ok((outline, _)) => {
                     return InspectedSnapshot::of(outline, &self.connection)
                         .await
-                        .map_err(|flaw| flaw.to_string());
+                        .map_err(|flaw| Some(flaw.to_string()));
                 }
                 Err(miss) if miss.code() == Code::PermissionDenied => {}
-                Err(miss) => reason = miss.to_string(),
+                Err(miss) => reason = Some(miss.to_string()),
             }
         }
         Err(reason)

@@ -1,4 +1,4 @@
-//! Words advice as commands, by changing the flags of the user's own command line.
+//! Renders advice as commands, by changing the flags of the user's own command line.
 
 use backup::restore::{AdviceReader, ConflictPolicy, RequestChange};
 use backup::text::escape::plain;
@@ -98,5 +98,14 @@ impl AdviceReader for CommandLine {
             (true, false) => format!("pass{}", plain(&line.arguments())),
             (false, _) => format!("run:\n    {}", plain(&line.to_string())),
         })
+    }
+}
+
+/// A program that uses the SDK, and has no flags.
+pub(crate) struct Program;
+
+impl AdviceReader for Program {
+    fn repeat(&self, change: &RequestChange) -> Option<String> {
+        (*change == RequestChange::None).then(|| "repeat the operation".to_owned())
     }
 }
