@@ -63,6 +63,9 @@ impl CommandLine {
             RequestChange::Omit(rest) => {
                 rest.patterns.iter().fold(line, |line, pattern| line.with(&["--exclude", pattern]))
             }
+            RequestChange::Only(patterns) => {
+                patterns.iter().fold(line, |line, pattern| line.with(&["--include", pattern]))
+            }
             RequestChange::IntoCluster(name) => line.with(&["--into-cluster", name]),
             RequestChange::AllowDataLoss => line.with_switch("--allow-data-loss"),
             RequestChange::IncludeSecrets => line.with_switch("--include-secrets"),

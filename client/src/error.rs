@@ -170,14 +170,20 @@ impl Error {
 
     /// Appends to the current or default remedy.
     #[must_use]
-    pub fn and_remedy(mut self, more: &str) -> Self {
+    pub fn and_remedy(self, more: &str) -> Self {
+        // Advice can end with a command.
+        let separator = if self.advice.is_some() { "\n" } else { "; " };
+        self.append_remedy(separator, more)
+    }
+
+    /// Appends an instruction that has a command, on a line of its own so that it can be copied.
+    pub(crate) fn and_command(self, instruction: &str) -> Self {
+        self.append_remedy("\n", instruction)
+    }
+
+    fn append_remedy(mut self, separator: &str, more: &str) -> Self {
         let first = self.remedy.take().or_else(|| default_remedy(self.code()).map(str::to_owned));
-        self.remedy = Some(match first {
-            // Advice can end with a command.
-            Some(first) if self.advice.is_some() => format!("{first}\n{more}"),
-            Some(first) => format!("{first}; {more}"),
-            None => more.to_owned(),
-        });
+        self.remedy = Some(first.map(|first| first + separator).unwrap_or_default() + more);
         self
     }
 

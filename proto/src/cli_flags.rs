@@ -3,7 +3,7 @@
 
 const SHORT_FLAGS: [(&str, &str); 3] = [("-n", "namespace"), ("-l", "selector"), ("-o", "output")];
 /// The separators after which a remedy is still complete.
-const SEPARATORS: [&str; 3] = ["; ", ". ", ", or "];
+const SEPARATORS: [&str; 4] = ["; ", ". ", ", or ", "\n"];
 
 /// Returns the flags in `text` with their offsets. It skips quoted values, and the flags of
 /// `kubectl` and `helm` commands.

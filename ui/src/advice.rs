@@ -31,7 +31,12 @@ impl AdviceReader for PageUser {
             (_, RequestChange::OnConflict(policy)) => {
                 format!("\"{}\"", CONFLICT_POLICIES.iter().find(|it| it.0 == policy.as_str())?.1)
             }
-            (_, RequestChange::Omit(_)) => "clear the failed items in the preview".to_owned(),
+            (_, RequestChange::Omit(rest)) => {
+                format!("exclude the paths `{}`", rest.patterns.join("`, `"))
+            }
+            (_, RequestChange::Only(patterns)) => {
+                format!("include the paths `{}`", patterns.join("`, `"))
+            }
             (_, RequestChange::AllowDataLoss) => "allow the data loss".to_owned(),
             (_, RequestChange::IntoCluster(_)) => {
                 "\"Allow a target other than the one that was backed up\"".to_owned()

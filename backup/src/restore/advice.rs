@@ -24,6 +24,8 @@ pub enum RequestChange {
     Transform,
     /// Leave out the failed items.
     Omit(Omission),
+    /// Select only the items that match these patterns.
+    Only(Vec<String>),
     IntoCluster(String),
     IncludeSecrets,
     OldFleetIsOff,
@@ -174,7 +176,7 @@ impl Advice {
                 losses: loss.into_iter().collect(),
                 kind,
             };
-            remedies.extend(self.remedies_for(failure).into_iter().map(remedy));
+            remedies.extend(self.remedies_for(failure, items).into_iter().map(remedy));
         }
         if let Some(rest) = &self.rest {
             let losses = [
@@ -186,11 +188,12 @@ impl Advice {
                 ),
             ];
             // A conflict policy leaves out differing items without naming each one.
-            let change = match self.reasons()[..] {
-                [FailureReason::Conflict]
-                | [FailureReason::Conflict, FailureReason::DeletionPostponed] => {
-                    RequestChange::OnConflict(ConflictPolicy::Skip)
-                }
+            let mut reasons = self.reasons();
+            reasons.retain(|it| {
+                !matches!(it, FailureReason::DataLoss | FailureReason::DeletionPostponed)
+            });
+            let change = match reasons[..] {
+                [FailureReason::Conflict] => RequestChange::OnConflict(ConflictPolicy::Skip),
                 _ => RequestChange::Omit(rest.clone()),
             };
             remedies.push(Remedy {
@@ -223,7 +226,11 @@ impl Advice {
     }
 
     /// Returns the remedies for one reason, each with its loss.
-    fn remedies_for(&self, failure: &Failure) -> Vec<(Option<&'static str>, RemedyKind)> {
+    fn remedies_for(
+        &self,
+        failure: &Failure,
+        items: &[String],
+    ) -> Vec<(Option<&'static str>, RemedyKind)> {
         use {FailureReason as Reason, RequestChange as Change};
         let verb = self.verb();
         let run = |purpose: &str, change| RemedyKind::Run { purpose: purpose.to_owned(), change };
@@ -305,6 +312,10 @@ impl Advice {
             Reason::Unrestorable => {
                 let instead = failure.step.as_ref().map(|step| format!(" this way; {step}"));
                 vec![(None, impossible(&instead.unwrap_or_default()))]
+            }
+            // Its items are given as patterns.
+            Reason::WasTerminating => {
+                vec![(None, run("restore only the skipped objects", Change::Only(items.to_vec())))]
             }
             Reason::NotDeleted => vec![(
                 Some("deleting the remaining items saves no copy of them"),

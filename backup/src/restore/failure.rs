@@ -67,6 +67,8 @@ reasons! {
     Invalid = "invalid";
     /// No change to the command or to the target makes it possible to write the item.
     Unrestorable = "unrestorable";
+    /// The item was being deleted when the backup was taken, so it is restored only on request.
+    WasTerminating = "was-terminating";
     /// An undo leaves a created item in place.
     NotDeleted = "not-deleted";
     /// An undo leaves a created item in place, and deleting it could delete a volume or other data.

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    Advice, Failure, FailureReason, Omission, Operation, RestoreAction, RestoreOutcome,
-    RestorePlan, TargetRestore,
+    Advice, Failure, FailureReason, Omission, Operation, PlannedItemView, RestoreAction,
+    RestoreOutcome, RestorePlan, TargetRestore,
 };
 use crate::patterns::escaped;
 
@@ -17,17 +17,15 @@ type FailedItems = BTreeMap<String, Failure>;
 impl RestorePlan<'_> {
     /// Returns the advice for the conflicts that prevent this restore from starting.
     pub fn conflict_advice(&self) -> Advice {
-        let loses_data = !self.data_loss_conflicts().is_empty();
         let conflicts = |part: &dyn TargetRestore| -> FailedItems {
             let items = part.planned().filter(|item| item.action == RestoreAction::Conflict);
-            let items = items.filter(|item| item.is_data_loss_conflict() == loses_data);
-            let failure = |is_fixed: bool| match (loses_data, is_fixed) {
-                (true, _) => FailureReason::DataLoss.into(),
-                (false, true) => FailureReason::Blocked.with_step(super::error::MOVE_AWAY),
-                (false, false) => FailureReason::Conflict.into(),
-            };
-            let items =
-                items.map(|it| (String::from_utf8_lossy(it.path).into(), failure(it.is_fixed)));
+            let failure =
+                |item: &PlannedItemView<'_>| match (item.is_data_loss_conflict(), item.is_fixed) {
+                    (true, _) => FailureReason::DataLoss.into(),
+                    (false, true) => FailureReason::Blocked.with_step(super::error::MOVE_AWAY),
+                    (false, false) => FailureReason::Conflict.into(),
+                };
+            let items = items.map(|it| (String::from_utf8_lossy(it.path).into(), failure(&it)));
             let deleted = part.extras().into_iter().filter(|extra| extra.is_deleted);
             deleted
                 .map(|it| (it.path, FailureReason::DeletionPostponed.into()))

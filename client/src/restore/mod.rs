@@ -293,7 +293,7 @@ impl<'a> RestoreContext<'a> {
             error = advice::absent::explain(error, &info, &self).await;
         }
         if let Some(undo) = undo {
-            error = error.and_remedy(&undo.instruction());
+            error = error.and_command(&undo.instruction());
         }
         Err(match log {
             Some(log) => error.with_writes(log.snapshot()),

@@ -258,6 +258,7 @@ impl RestoreObserver for SummaryRecorder<'_> {
     }
 
     fn restore_command(&self, id: &str) -> String {
-        shell::restore_command(&[id.to_owned()], &shell::without_default_policy(self.args))
+        let args = shell::without_deletions(shell::without_default_policy(self.args));
+        shell::restore_command(&[id.to_owned()], &args)
     }
 }

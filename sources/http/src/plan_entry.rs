@@ -164,7 +164,8 @@ impl From<SnapshotAttemptError> for RestoreError {
                  for the policies"
             }
             Code::Unavailable => {
-                let step = "check that the server is running at that address and has a leader";
+                let step = "check that the server is running at that address and has a leader, and \
+                            unseal it if it is a sealed Vault";
                 return resumable(miss.code(), miss, step);
             }
             Code::NoSpace | Code::LocalIo => {

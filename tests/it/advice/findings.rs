@@ -91,7 +91,8 @@ async fn advice_resolves_obstacles_in_a_directory() {
 
     // No pattern can leave out the target directory, whose mode differs.
     terminal.script("mkdir -m 710 own; echo 3 > own/notes").await;
-    let printed = terminal.run(&format!("strongroom restore {} --to own {flags}", agent.cluster)).await;
+    let printed =
+        terminal.run(&format!("strongroom restore {} --to own {flags}", agent.cluster)).await;
     printed.assert_reasons(&[FailureReason::Conflict]);
     assert_eq!(follow(&mut terminal, printed, 2).await, Ending::Success);
     assert_eq!(terminal.script("cmp {original,own}/dump; stat -c %a own").await, "710\n");

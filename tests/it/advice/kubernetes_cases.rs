@@ -128,6 +128,29 @@ pub(super) const CHOICES: &[Case] = &[
         ..CASE
     },
     Case {
+        name: "a backup with a terminating object, after other changes",
+        before: r#"make "$(secret stuck ', finalizers: [example.com/hold]')""#,
+        accident: r#"k delete secret stuck --wait=false; edit other new; make "$(map newer)"; backup
+            merge '{metadata: {finalizers: null}}' secret stuck; edit other damaged"#,
+        command: "restore -n $NS --on-conflict overwrite --prune",
+        reasons: &[WasTerminating],
+        alternatives: 3,
+        finally: &[
+            "[ $(value other)$(value newer) = newold ]; k get secret stuck",
+            "[ $(value other)$(value newer) = newold ]; lacks secret stuck",
+            "[ $(value other)$(value newer) = newold ]; k get secret stuck",
+        ],
+        ..CASE
+    },
+    Case {
+        name: "a scale-down that deletes a claim, and a changed object",
+        before: DATABASE,
+        accident: r#"k scale statefulset db --replicas 2; make "$(claim data-db-1)"; edit other new"#,
+        reasons: &[DataLoss, Conflict],
+        alternatives: 4,
+        ..CASE
+    },
+    Case {
         name: "an object that the newest backup lacks",
         accident: "k delete configmap other; backup",
         command: "restore configmap/other -n $NS",

@@ -200,7 +200,9 @@ pub(crate) async fn run(mut arguments: RestoreArgs, context: &Context) -> Result
             backup: OnceCell::new(),
         };
         match client::restore::restore(&context.session, &backup, &key, request, &printer).await {
-            Err(error) if printer.has_offer.get() => backup::offer_before_deletion(error, context)?,
+            Err(error) if printer.has_offer.get() => {
+                backup::offer_before_deletion(error.for_reader(&printer.command()), context)?
+            }
             Ok(_) if context.bucket_at.is_some() && arguments.is_to_kubernetes() => {
                 context.screen.note(&format!(
                     "do not install coordinators on a damaged bucket: recover them with --bucket-at \
@@ -264,7 +266,7 @@ fn request(arguments: &RestoreArgs, names: Vec<ObjectReference>) -> Result<Resto
     Ok(request)
 }
 
-/// Prints the plan and the result, and words suggestions for this command line.
+/// Prints the plan and the result, and renders advice for this command line.
 struct RestorePrinter<'a> {
     arguments: &'a RestoreArgs,
     context: &'a Context,
@@ -390,13 +392,13 @@ impl RestoreObserver for RestorePrinter<'_> {
     }
 
     fn restore_command(&self, id: &str) -> String {
-        self.command_with(&["--backup", id]).to_string()
+        self.command_for_other_backup(&["--backup", id])
     }
 
     fn before_deletion_command(&self, id: &str) -> String {
         self.has_offer.set(true);
         let cluster = BackupId::cluster_of(id);
-        self.command_with(&["--cluster", cluster, "--at", BEFORE_DELETION]).to_string()
+        self.command_for_other_backup(&["--cluster", cluster, "--at", BEFORE_DELETION])
     }
 }
 
@@ -405,16 +407,20 @@ impl RestorePrinter<'_> {
     /// soon be of the partly restored target.
     fn command(&self) -> CommandLine {
         match self.backup.get().filter(|_| self.arguments.export_file().is_none()) {
-            Some(id) => self.command_with(&["--backup", id]),
+            Some(id) => command_line::command(self.words(), &["--backup", id]),
             None => CommandLine::new(self.arguments.words.clone()),
         }
     }
 
-    /// Returns the user's command line with other flags that select the backup.
-    fn command_with(&self, selector: &[&str]) -> CommandLine {
+    /// Returns the user's command with the flags in `selector`, which select another backup.
+    fn command_for_other_backup(&self, selector: &[&str]) -> String {
+        command_line::command(client::shell::without_deletions(self.words()), selector).to_string()
+    }
+
+    /// Returns the user's arguments, without the positional cluster name or backup ID.
+    fn words(&self) -> Vec<String> {
         let words = client::shell::without_default_policy(&self.arguments.words);
-        let words = command_line::without_operand(words, self.backup_operand());
-        command_line::command(words, selector)
+        command_line::without_operand(words, self.backup_operand())
     }
 
     /// Returns the positional cluster name or backup ID.

@@ -2,7 +2,7 @@
 //! of the backup.
 
 use backup::OpenedBackup;
-use backup::restore::{ConflictPolicy, RestorePlan};
+use backup::restore::{Advice, ConflictPolicy, FailureReason, Omission, Operation, RestorePlan};
 use backup::text::escape::plain;
 use proto_types::{Code, count};
 
@@ -11,15 +11,12 @@ use super::intact_backup::{self, BackupSearch, SearchStart, flags};
 use crate::Error;
 use crate::restore::{RestoreContext, RestoreMode};
 
-/// Maximum number of patterns that the error spells out.
-const PATTERNS_SHOWN_MAX: usize = 4;
-
 /// Returns the paths of the skipped objects.
 pub(crate) fn skipped(plan: &RestorePlan<'_>) -> Vec<String> {
     plan.parts().flat_map(|part| part.skipped_terminating()).collect()
 }
 
-/// Returns the error, with the flags that restore or omit the objects, and with a backup from
+/// Returns the error, with the commands that restore or omit the objects, and with a backup from
 /// before their deletion if there is one. `is_everything` is set if nothing else is selected.
 pub(crate) async fn error(
     context: &RestoreContext<'_>,
@@ -43,15 +40,11 @@ pub(crate) async fn error(
     );
     let survey = intact_backup::survey(request, opened).await.unwrap_or_default();
     let patterns = intact_backup::patterns(opened, &survey.terminating);
-    let flag = |flag: &str| match patterns.len() {
-        1..=PATTERNS_SHOWN_MAX => flags(flag, &patterns),
-        _ => format!(" {flag} with patterns that match them"),
-    };
-    let mut remedy = format!("to restore the skipped objects anyway, add{}", flag("--include"));
-    if !is_everything {
-        remedy += &format!("; to restore without them, add{}", flag("--exclude"));
-    }
-    let mut error = Error::new(code, plain(&message)).with_remedy(plain(&remedy));
+    let failure = FailureReason::WasTerminating.into();
+    let rest = Omission { patterns: patterns.iter().cloned().collect(), ..Omission::default() };
+    let items = patterns.iter().map(|pattern| (pattern.as_str(), &failure));
+    let advice = Advice::of_items(Operation::Restore, items, Some(rest).filter(|_| !is_everything));
+    let mut error = Error::new(code, plain(&message)).with_advice(advice);
     if is_everything {
         error = error.with_detail(proto::detail::UNCHANGED, "true");
     }
@@ -67,8 +60,13 @@ pub(crate) async fn error(
     };
     let Some(mut earlier) = found.filter(|it| it.sequence != sequence) else { return error };
     // The other objects exist in the target, in versions that may be newer.
-    if !is_everything && request.on_conflict == ConflictPolicy::Fail {
-        earlier.flags += " --on-conflict skip";
+    match request.on_conflict {
+        _ if is_everything => {}
+        ConflictPolicy::Fail => earlier.flags += " --on-conflict skip",
+        ConflictPolicy::Skip => {}
+        ConflictPolicy::Overwrite | ConflictPolicy::Recreate => {
+            earlier.flags += &flags("--include", &patterns)
+        }
     }
     earlier.add_to(error, context.observer)
 }

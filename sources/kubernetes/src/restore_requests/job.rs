@@ -27,6 +27,7 @@ use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
 use super::ACCOUNT;
+use super::advice::Team;
 use super::backups::NamespaceBackups;
 use super::ledger::{LedgerEntry, LedgerFile};
 use super::resource::{RequestKey, RestoreSpec, is_open};
@@ -285,10 +286,12 @@ impl RequestJob<'_> {
         let message = match outcome.verdict {
             RestoreVerdict::ItemsFailed { .. } => {
                 let failed = count(status.counts.map_or(0, |it| it.failed), "object");
-                format!(
-                    "Cannot restore {failed}.{} The other objects were restored.",
-                    status.example("Failed")
-                )
+                let others = if status.writes.has_changes() {
+                    " The other objects were restored."
+                } else {
+                    ""
+                };
+                format!("Cannot restore {failed}.{}{others}", status.example("Failed"))
             }
             _ if terminating > 0 => format!(
                 "Skipped {} that the backup shows as being deleted. Select an earlier backup.",
@@ -368,9 +371,11 @@ impl Fence for RequestJob<'_> {
 
 fn refuse_conflicts(plan: &RestorePlan<'_>, status: &mut RestoreStatus) -> Result<(), Refusal> {
     if let Some(example) = plan.data_loss_conflicts().first() {
+        let team = Team { backup: status.backup.as_deref().unwrap_or_default() };
         let message = format!(
-            "The restore would delete a volume: {example}. Omit that object from a new request, or \
-             change it yourself."
+            "The restore would delete a volume: {example}. Change that object yourself. To restore \
+             only the missing objects, {}.",
+            team.request(" and `onConflict: skip`")
         );
         return Err(Refusal::new("DataLoss", Code::Conflict, message));
     }

@@ -262,10 +262,12 @@ impl RestoreStatus {
             Err(refusal) => refusal.message.clone(),
         }];
         sentences.extend(self.next_steps());
-        if !self.warnings.is_empty() {
+        // The status of an interrupted request may be gone.
+        if !self.warnings.is_empty() && reason != "Interrupted" {
             sentences.push("See status.warnings.".to_owned());
         }
-        let is_untouched = result.is_ok() && self.objects.iter().all(|it| it.action == "Skip");
+        let is_untouched = result.is_ok() && self.objects.iter().all(|it| it.action == "Skip")
+            || reason == "Partial" && !self.writes.has_changes();
         let has_release = self.objects.iter().any(|it| it.name.contains(HELM_RECORD_PREFIX));
         sentences.push(match self.previous_backup.as_ref().filter(|_| !is_untouched) {
             None => "Nothing was changed.".to_owned(),

@@ -121,12 +121,17 @@ async fn kubernetes_terminating_objects_are_skipped_unless_included() {
     assert!(server.has(&format!("{gone}/configmaps/within")).await);
 }
 
-/// Returns the one restore command that an error recommends.
+/// Returns the one command with which an error recommends another backup.
 #[track_caller]
 pub(crate) fn recommended(output: &CliOutput) -> String {
     let (_, message) = output.error();
-    assert_eq!(message.matches("run: strongroom ").count(), 1, "{message}");
-    message.split_once("run: ").expect("a command").1.to_owned()
+    let is_same_backup = |line: &&str| {
+        line.contains("the skipped objects, run") || line.contains("everything else, run")
+    };
+    let lines = message.lines().filter(|line| !is_same_backup(line));
+    let commands = Vec::from_iter(lines.filter_map(|line| Some(line.split_once("run: ")?.1)));
+    assert_eq!(commands.len(), 1, "{message}");
+    commands[0].to_owned()
 }
 
 /// Runs a command line in a shell, as if the user had pasted it.
