@@ -5,7 +5,7 @@ use backup::text::escape::plain;
 
 use crate::shell::quoted;
 
-/// A `strongroom` command line. The default stands for a program's request, which has none.
+/// A `strongroom` command line. It is empty for a program's request.
 #[derive(Debug, Clone, Default)]
 pub struct CommandLine {
     /// The arguments, without the program name.
@@ -91,6 +91,10 @@ impl std::fmt::Display for CommandLine {
 }
 
 impl AdviceReader for CommandLine {
+    fn allows_data_loss(&self) -> bool {
+        self.has("--allow-data-loss")
+    }
+
     fn repeat(&self, change: &RequestChange) -> Option<String> {
         if *change == RequestChange::Transform {
             return Some("write a file for --transform; see docs/kubernetes-restore.md".to_owned());

@@ -11,6 +11,8 @@ use std::collections::BTreeMap;
 use super::{ConflictPolicy, Failure, FailureReason};
 use crate::text::escape::plain;
 
+const DATA_LOSS: &str = "the cluster will delete any volumes or fields that the plan names";
+
 /// How a remedy changes the user's request before it is repeated.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -48,6 +50,11 @@ pub trait AdviceReader {
     /// cannot do that. A command ends the instruction, on an indented line of its own.
     fn repeat(&self, change: &RequestChange) -> Option<String>;
 
+    /// Returns whether the repeated request lets the target delete volumes.
+    fn allows_data_loss(&self) -> bool {
+        false
+    }
+
     /// Returns the name by which this reader knows an item.
     fn name(&self, path: &str) -> String {
         plain(if path.is_empty() { "the target itself" } else { path })
@@ -56,13 +63,13 @@ pub trait AdviceReader {
 
 #[derive(Debug, Clone)]
 enum RemedyKind {
-    /// Repeat the request with a change. `{}` in the purpose stands for the items.
+    /// Repeat the request with a change. The items replace `{}` in the purpose.
     Run { purpose: String, change: RequestChange },
     /// Take a step in another system, and then repeat the request if that is still needed.
     External { step: String, then: Option<RequestChange> },
     /// Wait for a condition that comes about without the user, and then repeat the request.
     Wait { condition: &'static str, then: RequestChange },
-    /// State that nothing helps. `{}` stands for the items.
+    /// State that nothing helps. The items replace `{}`.
     Impossible { statement: String },
 }
 
@@ -161,7 +168,18 @@ impl Advice {
             text.extend(
                 follow_up.and_then(|it| reader.repeat(it)).map(|how| format!(". Then {how}")),
             );
-            let losses: String = remedy.losses.iter().map(|loss| format!("{loss}; ")).collect();
+            let overwrites = matches!(
+                remedy.kind,
+                RemedyKind::Run {
+                    change: RequestChange::OnConflict(
+                        ConflictPolicy::Overwrite | ConflictPolicy::Recreate
+                    ),
+                    ..
+                }
+            );
+            let allowed = (overwrites && reader.allows_data_loss()).then_some(&DATA_LOSS);
+            let losses: String =
+                allowed.into_iter().chain(&remedy.losses).map(|loss| format!("{loss}; ")).collect();
             lines.push(losses + &text);
         }
         lines.join("\n")
@@ -267,10 +285,9 @@ impl Advice {
                     run("recover everything else", Change::Partial),
                 ),
             ],
-            Reason::DataLoss => vec![(
-                Some("the cluster will delete the volumes or fields that the plan names"),
-                run(&format!("{verb} {{}} anyway"), Change::AllowDataLoss),
-            )],
+            Reason::DataLoss => {
+                vec![(Some(DATA_LOSS), run(&format!("{verb} {{}} anyway"), Change::AllowDataLoss))]
+            }
             Reason::Conflict => vec![
                 (None, run("see the differences", Change::Compare)),
                 (
@@ -299,14 +316,21 @@ impl Advice {
             Reason::Denied => fix("get an exemption from the admission policy, webhook or quota"),
             Reason::WebhookDown => fix("repair the backend of the webhook that the error names"),
             Reason::MissingDependency => fix("create the missing object that the error names"),
-            Reason::Overridden => fix("stop the controller or client that overrides the change"),
+            Reason::Overridden => {
+                fix("stop the controller, webhook, LimitRange or client that changes the item")
+            }
             Reason::Blocked => fix("fix the cause that the error names"),
             Reason::NotReady => fix("fix the causes that the report lists, or allow more time"),
             Reason::Unverified => {
                 vec![(None, step("regain access to the target", Some(Change::Compare)))]
             }
             Reason::Invalid => vec![
-                (None, impossible(" unchanged, because the API server rejects the content")),
+                match failure.step {
+                    Some(_) => (None, step("", Some(Change::None))),
+                    None => {
+                        (None, impossible(" unchanged, because the API server rejects the content"))
+                    }
+                },
                 (None, run("correct the content", Change::Transform)),
             ],
             Reason::Unrestorable => {
@@ -323,7 +347,10 @@ impl Advice {
             )],
             Reason::HoldsData => vec![(
                 Some("deleting these can permanently erase a volume or other data"),
-                step("check that nobody needs the data, and only then delete them yourself", None),
+                step(
+                    "check that the data is no longer needed, and only then delete them yourself",
+                    None,
+                ),
             )],
             // These end with the failure that causes them.
             Reason::ControlWithheld | Reason::LeftPaused | Reason::DeletionPostponed => Vec::new(),

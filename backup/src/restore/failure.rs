@@ -1,4 +1,4 @@
-//! The reasons why a restore, an undo or a recovery fails, for one item or as a whole.
+//! The reasons why a restore, an undo or a recovery fails, for one item or entirely.
 
 use serde::{Serialize, Serializer};
 
@@ -98,7 +98,7 @@ impl FailureReason {
     }
 }
 
-/// A reason, and what the target knows about resolving it. It is serialized as the reason's name.
+/// A reason, and the step that resolves it at this target. It is serialized as the reason's name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Failure {
     pub reason: FailureReason,

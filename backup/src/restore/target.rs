@@ -101,7 +101,7 @@ pub trait TargetRestore {
             .map(|item| (String::from_utf8_lossy(item.path).into_owned(), item.path.to_vec()))
             .collect()
     }
-    /// Returns whether the plan replaces the target as a whole, so that leaving out an item would make
+    /// Returns whether the plan replaces the entire target, so that leaving out an item would make
     /// it another kind of restore.
     fn is_indivisible(&self) -> bool {
         false

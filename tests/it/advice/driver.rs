@@ -1,4 +1,4 @@
-//! Follows printed advice: runs exactly what a message recommends, and then what the next one does.
+//! Follows printed advice: runs the commands of one message, and then those of each later message.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

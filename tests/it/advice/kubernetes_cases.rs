@@ -134,12 +134,42 @@ pub(super) const CHOICES: &[Case] = &[
             merge '{metadata: {finalizers: null}}' secret stuck; edit other damaged"#,
         command: "restore -n $NS --on-conflict overwrite --prune",
         reasons: &[WasTerminating],
-        alternatives: 3,
         finally: &[
             "[ $(value other)$(value newer) = newold ]; k get secret stuck",
             "[ $(value other)$(value newer) = newold ]; lacks secret stuck",
-            "[ $(value other)$(value newer) = newold ]; k get secret stuck",
         ],
+        ..CASE
+    },
+    Case {
+        name: "a backup of two namespaces that were being deleted, after other changes",
+        before: r#"for team in a b; do kubectl create namespace $NS-$team; done
+            within() { NS=$NS-$1 "${@:2}"; }
+            for team in a b; do within $team make "$(secret stuck ', finalizers: [example.com/hold]')"; done
+            within a make "$(map app)""#,
+        accident: r#"begin() { kubectl delete namespace $NS-$1 --wait=false; within $1 k delete configmap app --ignore-not-found; backup; }
+            begin a; within b make "$(map app)"; backup; edit other new; begin b
+            for team in a b; do within $team merge '{metadata: {finalizers: null}}' secret stuck; done
+            await lacks namespace $NS-a $NS-b; edit other damaged"#,
+        command: "restore -n $NS,$NS-a,$NS-b --on-conflict overwrite",
+        reasons: &[WasTerminating],
+        mentions: &["complete only in an earlier backup"],
+        alternatives: 4,
+        finally: &[
+            "[ $(value other) = new ]",
+            "[ $(value other) = new ]",
+            "[ $(value other) = new ]; kubectl -n $NS-a get configmap/app secret/stuck",
+            "[ $(value other) = new ]; kubectl -n $NS-b get configmap/app secret/stuck",
+        ],
+        ..CASE
+    },
+    Case {
+        name: "a conflict in a restore that may delete a claim",
+        before: DATABASE,
+        accident: r#"k scale statefulset db --replicas 2; make "$(claim data-db-1)""#,
+        command: "restore -n $NS --allow-data-loss",
+        reasons: &[Conflict],
+        mentions: &["the cluster will delete any volumes"],
+        alternatives: 3,
         ..CASE
     },
     Case {
@@ -394,6 +424,7 @@ pub(super) const UNDOS: &[Case] = &[
             merge "{metadata: {ownerReferences: [{apiVersion: v1, kind: ConfigMap, name: owner, uid: $uid}]}}" pvc data"#,
         command: "undo",
         reasons: &[NotDeleted, HoldsData],
+        mentions: &["reason for keeping it (core/Pod/"],
         alternatives: 1,
         finally: &["lacks secret/db configmap/other; k get configmap/owner pvc/data"],
         ..CASE
@@ -406,6 +437,21 @@ pub(super) const UNDOS: &[Case] = &[
         reasons: &[Conflict, DeletionPostponed],
         // After the rest, the result offers to undo the edited object too.
         finally: &["lacks configmap app other"; 2],
+        ..CASE
+    },
+    Case {
+        name: "a restored object was edited, and a scale-down would delete a claim",
+        before: r#"make "$(workload StatefulSet db ", replicas: 2, persistentVolumeClaimRetentionPolicy: {whenScaled: Delete},
+            volumeClaimTemplates: [$(claim data)]")""#,
+        accident: r#"k scale statefulset db --replicas 1; k delete configmap other; restore -n $NS --on-conflict overwrite
+            make "$(claim data-db-1)"; edit other new"#,
+        command: "undo",
+        reasons: &[Conflict],
+        mentions: &["--on-conflict overwrite"],
+        alternatives: 1,
+        finally: &[
+            "lacks configmap other; [ $(k get statefulset db -o 'jsonpath={.spec.replicas}') = 2 ]",
+        ],
         ..CASE
     },
     Case {

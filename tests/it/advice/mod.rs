@@ -1,4 +1,4 @@
-//! Tests that following the product's advice ends in success, or in a statement of what is lost.
+//! Tests that following the product's advice ends in success, or in a statement of the loss.
 
 mod coverage;
 pub(crate) mod driver;

@@ -11,6 +11,8 @@ use tests::wait::until_true;
 use tests::{KubeProxy, KubeProxyFault};
 use tokio::sync::Notify;
 
+use crate::advice::driver::Printed;
+use crate::kubernetes::objects::terminating::paste;
 use crate::kubernetes::restore::{arguments_by, note, outcome, restore_by};
 use crate::kubernetes::shell::{KubeShell, assert_mentions};
 
@@ -259,13 +261,15 @@ async fn kubernetes_namespace_users_and_helm_releases_recover() {
 
     // The role `edit` does not cover RBAC objects, and the error says how to omit them.
     let partial = restore(&editor, overwrite).await;
-    let omitted = ["Role", "RoleBinding"].map(|it| format!("rbac.authorization.k8s.io/{it}/**"));
     partial.assert_refused("RBAC objects", Code::Partial, &[]);
-    assert_mentions(&partial.stderr, &[&omitted[0], &omitted[1]]);
     assert!(!partial.stderr.contains("agent rbac"), "{}", partial.stderr);
     shell.run(lose).await;
-    let flags = format!("{overwrite} --exclude {} --exclude {}", omitted[0], omitted[1]);
-    restore(&editor, &flags).await.success();
+    let advice = Printed::of(&partial).advice;
+    let rest =
+        advice.lines().skip_while(|it| !it.contains("everything else")).nth(1).expect(&advice);
+    assert_mentions(rest, &["--exclude rbac.authorization.k8s.io"]);
+    paste(&shell.agent.cli, rest).await.success();
+    assert_eq!(shell.get("cm/app").await["data"]["a"], "old");
 
     // No controller makes the StatefulSet ready.
     shell.run("kubectl patch cm app -p 'data: {a: unsaved}'").await;

@@ -574,7 +574,8 @@ async fn kubernetes_a_restore_reports_unreadable_and_differing_objects() {
     proxy.add_after(1, &["GET", "/configmaps/app"], 1, ending);
     let done = restore_by(&agent, &kubeconfig, &["-n", "shop"]).await;
     assert_eq!((done.exit, done.error().0.as_str()), (6, "NOT_EQUAL"), "{}", done.stderr);
-    assert_eq!(note(&done.json(), "core/ConfigMap/shop/app"), "it is being deleted");
+    let text = note(&done.json(), "core/ConfigMap/shop/app").to_owned();
+    assert!(text.starts_with("it is being deleted, because a controller"), "{text}");
     let _ = restore_by(&agent, &kubeconfig, &["-n", "shop"]).await.success();
 }
 

@@ -27,7 +27,7 @@ set_value() {
 value() { kubectl -n $1 get configmap $2 -o jsonpath={.data.value}; }
 "#;
 
-/// A stand-in for Flux's CRD, which the role `edit` covers.
+/// A reduced form of Flux's CRD, which the role `edit` covers.
 const FLUX: &str = "---
 {apiVersion: apiextensions.k8s.io/v1, kind: CustomResourceDefinition, metadata: {name: kustomizations.kustomize.toolkit.fluxcd.io},
   spec: {group: kustomize.toolkit.fluxcd.io, scope: Namespaced, names: {kind: Kustomization, plural: kustomizations},

@@ -75,7 +75,7 @@ pub async fn before_deletion(
     }
     let located = find_backup(session, cluster, BackupSelector::Newest, ReadPurpose::Read).await?;
     let newest = located.open(key, session).await?;
-    let found = search(BackupSearch { session, key, request }, &newest).await?;
+    let found = search(BackupSearch { session, key, request, scope: None }, &newest).await?;
     let Some(backup) = found.backup.as_ref().filter(|backup| backup.is_intact()) else {
         check_source(&newest, request.source.as_deref())?;
         return Err(found.not_found(cluster));
@@ -248,6 +248,13 @@ impl DeletionSearch {
                          deletion after that backup, restore from it instead",
                         count(size(0) as u64, "item"),
                         id(0)
+                    ));
+                }
+                if backups[deletion.before].sequence.get() > backup.sequence {
+                    warnings.push(format!(
+                        "some selected items were already being deleted in the later backups up to \
+                         {}. To keep the changes that they recorded, restore from that one instead",
+                        id(deletion.before)
                     ));
                 }
                 self.describe(part, deletion, session)

@@ -6,6 +6,7 @@
 use std::collections::{BTreeSet, HashSet};
 
 use backup::OpenedBackup;
+use backup::patterns::Patterns;
 use backup::restore::{SelectionSurvey, TerminatingItem};
 use backup::store::BackupSelector;
 use backup::text::escape::plain;
@@ -24,9 +25,9 @@ use crate::{Error, Result, Session, datetime};
 
 /// Maximum number of backups that one search decrypts.
 const OPENED_MAX: usize = 20;
-/// A deletion that has lasted this long is stuck. Going back to before it would lose more changes
-/// than it recovers.
-const STUCK_MILLIS: u64 = 24 * 3_600_000;
+/// A deletion that has lasted this long is stuck. Going back to before it would lose the changes
+/// that were made meanwhile.
+const STUCK_MILLIS: u64 = 10 * 60_000;
 /// Allows for a difference between the clocks of the agent and the API server.
 const CLOCK_SKEW_MILLIS: u64 = 60_000;
 
@@ -36,11 +37,13 @@ pub(crate) struct BackupSearch<'a> {
     pub(crate) session: &'a Session,
     pub(crate) key: &'a BackupKey,
     pub(crate) request: &'a RestoreRequest,
+    /// Narrows the request's selection, as include patterns would.
+    pub(crate) scope: Option<&'a Patterns>,
 }
 
 impl<'a> BackupSearch<'a> {
     pub(crate) const fn of(context: &'a RestoreContext<'_>) -> Self {
-        Self { session: context.session, key: context.key, request: &context.request }
+        Self { session: context.session, key: context.key, request: &context.request, scope: None }
     }
 }
 
@@ -138,7 +141,7 @@ impl Recommendation {
             }
             SelectionState::Intact { stuck } => format!(
                 "to restore from {backup}, committed {committed}, without {} that had been \
-                 terminating for more than a day, run: {command}",
+                 terminating for more than ten minutes, run: {command}",
                 count(stuck as u64, "object")
             ),
             SelectionState::Terminating { .. } => format!(
@@ -226,14 +229,19 @@ async fn describe(
     candidate: &OpenedBackup,
 ) -> Result<Recommendation> {
     let (info, items) = (candidate.info(), &candidate.manifest().items);
-    let survey = survey(search.request, candidate).await?;
+    let mut survey = survey(search.request, candidate).await?;
+    if let Some(scope) = search.scope {
+        survey.selected.retain(|index| scope.matches(&items[*index].key.path));
+        survey.terminating.retain(|item| scope.matches(&items[item.index].key.path));
+    }
     let kept: HashSet<_> = chosen.manifest().items.iter().map(|item| &item.key).collect();
     let mut state =
         SelectionState::of(&survey, info.taken_ms, |index| !kept.contains(&items[index].key));
     let backup = info.id().to_string();
     let (request, mut more) = (search.request, String::new());
     // Patterns and names restore terminating objects too.
-    let is_named = !request.include.is_empty() || !request.objects.names.is_empty();
+    let is_named =
+        search.scope.is_some() || !request.include.is_empty() || !request.objects.names.is_empty();
     match (&mut state, is_named) {
         (SelectionState::Intact { stuck }, true) => *stuck = 0,
         (SelectionState::Intact { .. }, false) => {

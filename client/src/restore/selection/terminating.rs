@@ -1,8 +1,11 @@
 //! The error of a restore that skips selected objects because they were being deleted at the time
 //! of the backup.
 
+use std::collections::BTreeSet;
+
 use backup::OpenedBackup;
-use backup::restore::{Advice, ConflictPolicy, FailureReason, Omission, Operation, RestorePlan};
+use backup::patterns::Patterns;
+use backup::restore::{Advice, FailureReason, Omission, Operation, RestorePlan};
 use backup::text::escape::plain;
 use proto_types::{Code, count};
 
@@ -10,6 +13,9 @@ use super::before_deletion;
 use super::intact_backup::{self, BackupSearch, SearchStart, flags};
 use crate::Error;
 use crate::restore::{RestoreContext, RestoreMode};
+
+/// The number of terminating namespaces for which an error names an earlier backup.
+const NAMESPACES_MAX: usize = 5;
 
 /// Returns the paths of the skipped objects.
 pub(crate) fn skipped(plan: &RestorePlan<'_>) -> Vec<String> {
@@ -31,7 +37,7 @@ pub(crate) async fn error(
         (false, RestoreMode::Apply) => (Code::Partial, "the restore is incomplete"),
         (false, _) => (Code::Partial, "the restore would be incomplete"),
     };
-    let message = format!(
+    let mut message = format!(
         "{result}: it skips {} that {} being deleted at the time of backup {}, for example {}",
         count(paths.len() as u64, "selected object"),
         if paths.len() == 1 { "was" } else { "were" },
@@ -39,6 +45,9 @@ pub(crate) async fn error(
         paths.first().map_or("", String::as_str),
     );
     let survey = intact_backup::survey(request, opened).await.unwrap_or_default();
+    if !is_everything && survey.terminating.iter().any(|item| item.group_pattern.is_some()) {
+        message += ". A terminating namespace may be complete only in an earlier backup";
+    }
     let patterns = intact_backup::patterns(opened, &survey.terminating);
     let failure = FailureReason::WasTerminating.into();
     let rest = Omission { patterns: patterns.iter().cloned().collect(), ..Omission::default() };
@@ -48,25 +57,25 @@ pub(crate) async fn error(
     if is_everything {
         error = error.with_detail(proto::detail::UNCHANGED, "true");
     }
-    let sequence = info.sequence.get();
-    let found = if is_everything {
-        before_deletion::search_instead_of(context, opened).await.and_then(|found| found.backup)
-    } else if context.backup.is_file() {
-        None
-    } else {
-        // The rest of the selection exists, so only the start of these deletions matters.
-        let start = SearchStart::Listed(sequence);
-        intact_backup::find(BackupSearch::of(context), opened, start).await.ok().flatten()
-    };
-    let Some(mut earlier) = found.filter(|it| it.sequence != sequence) else { return error };
-    // The other objects exist in the target, in versions that may be newer.
-    match request.on_conflict {
-        _ if is_everything => {}
-        ConflictPolicy::Fail => earlier.flags += " --on-conflict skip",
-        ConflictPolicy::Skip => {}
-        ConflictPolicy::Overwrite | ConflictPolicy::Recreate => {
-            earlier.flags += &flags("--include", &patterns)
+    if is_everything {
+        let found = before_deletion::search_instead_of(context, opened).await;
+        let earlier = found.and_then(|found| found.backup);
+        return earlier.iter().fold(error, |error, it| it.add_to(error, context.observer));
+    }
+    // This backup lacks the objects that a namespace had already lost. Only that namespace
+    // may go back to an earlier one.
+    let namespaces = survey.terminating.iter().filter_map(|item| item.group_pattern.clone());
+    let namespaces = BTreeSet::from_iter(namespaces.filter(|_| !context.backup.is_file()));
+    for pattern in namespaces.into_iter().take(NAMESPACES_MAX) {
+        let Ok(scope) = Patterns::new(std::slice::from_ref(&pattern)) else { continue };
+        let search = BackupSearch { scope: Some(&scope), ..BackupSearch::of(context) };
+        let start = SearchStart::Listed(info.sequence.get());
+        if let Ok(Some(mut earlier)) = intact_backup::find(search, opened, start).await
+            && earlier.is_intact()
+        {
+            earlier.flags += &flags("--include", &[pattern].into());
+            error = earlier.add_to(error, context.observer);
         }
     }
-    earlier.add_to(error, context.observer)
+    error
 }

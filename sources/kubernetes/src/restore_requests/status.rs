@@ -234,8 +234,8 @@ impl RestoreStatus {
         account.into_iter().chain(steps.lines().map(sentence)).collect()
     }
 
-    /// Returns the message of the Event for a finished request. It names no object. It is all that
-    /// remains of a request that was deleted, so it repeats the steps after an interruption.
+    /// Returns the message of the Event for a finished request. It names no object. Nothing else
+    /// remains of a deleted request, so it repeats the steps after an interruption.
     pub(super) fn event(&self) -> String {
         let writes = self.writes.snapshot();
         let paused = writes.items().filter(|(_, item)| self.pausing.contains(&item.path)).count();

@@ -173,7 +173,7 @@ async fn kubernetes_second_restore_repairs_field_managers() {
     shell.run(r#"kubectl patch crd widgets.example.com --type json -p '[{"op": "replace", "path": "/spec/versions/0/storage", "value": false},
         {"op": "replace", "path": "/spec/versions/1/storage", "value": true}, {"op": "replace", "path": "/spec/versions/1/name", "value": "v2"}]'"#).await;
     assert_mentions(
-        shell.restore("--kind crd --on-conflict overwrite").await.json(),
+        shell.restore("--kind crd --on-conflict overwrite").await.stderr,
         &["--subresource status"],
     );
 }

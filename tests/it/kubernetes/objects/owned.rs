@@ -280,7 +280,10 @@ async fn kubernetes_objects_restore_where_plain_apply_fails() {
     assert_eq!(server.get(&path).await["spec"]["strategy"], json!({"type": "Recreate"}));
     // The object is restored, and the field that the schema dropped is reported.
     assert_eq!(outcome(&report, "example.com/Boat/shop/one"), "not-equal");
-    assert_eq!(note(&report, "example.com/Boat/shop/one"), "it differs in spec.masts");
+    assert_eq!(
+        note(&report, "example.com/Boat/shop/one"),
+        "it differs in spec.masts, because the API server dropped or changed fields"
+    );
     assert_eq!(outcome(&report, "core/Secret/shop/key"), "created");
     assert_eq!(note(&report, "core/Secret/shop/key"), "");
     let owner = server.get(&format!("{secrets}/key")).await["metadata"]["ownerReferences"].clone();

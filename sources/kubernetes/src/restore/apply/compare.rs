@@ -176,7 +176,7 @@ impl ObjectObservation {
         };
         match written {
             Some(_) => format!(
-                "{state}, because a controller or webhook in the cluster {change} what the restore wrote"
+                "{state}, because a controller or webhook in the cluster {change} the restored object"
             ),
             None => state,
         }

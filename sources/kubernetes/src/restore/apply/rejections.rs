@@ -235,7 +235,7 @@ fn explain_message(object: &PlannedObject, failure: &ApiFailure, message: &str) 
             "{message}. A mutating webhook probably added this entry before the backup, and has now added it again"
         );
         ObjectResult::failed(
-            FailureReason::Denied.with_step("get an exemption from the mutating webhook"),
+            FailureReason::Invalid.with_step("get an exemption from the mutating webhook"),
             note,
         )
     } else if ["already allocated", "does not match the current range"]

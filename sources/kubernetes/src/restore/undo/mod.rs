@@ -45,6 +45,8 @@ pub async fn plan_undo<'p>(
     if !matches!(inputs.on_conflict, ConflictPolicy::Overwrite | ConflictPolicy::Recreate) {
         plan.release_warnings.clear();
     }
+    let changed = objects.iter().filter(|it| matches!(it.state, Some(UndoItemState::Changed(_))));
+    let changed: HashSet<ObjectName> = changed.map(|it| it.name.clone()).collect();
     let pinned = changes.dependents.iter().filter_map(|path| ObjectName::parse(path.as_bytes()));
     let mut proposal =
         DeletionProposal { takes_dependents: true, pinned: pinned.collect(), ..Default::default() };
@@ -94,12 +96,21 @@ pub async fn plan_undo<'p>(
     proposal.names = deletions.keys().cloned().collect();
     let deleted = consequences::deleted_before_pruning(&plan, &deletions, &proposal).await;
     consequences::check_writes(&mut plan, &options, &deleted).await;
+    if inputs.on_conflict == ConflictPolicy::Overwrite {
+        skip_data_loss(&mut plan, changed);
+    }
     let mut kept = consequences::check_deletions(&mut plan, deletions, proposal).await;
     kept.retain(|name, _| items.get(name).is_some_and(|item| item.action == UndoAction::Delete));
     let harmless = consequences::harmless_to_delete(&plan, kept.keys().cloned().collect()).await;
     for (name, reason) in kept {
         let failure = match harmless.contains(&name) {
-            true => FailureReason::NotDeleted.with_step(removal(&name, &options)),
+            true => {
+                let step = format!(
+                    "check the reason for keeping it ({reason}), and only then {}",
+                    removal(&name, &options)
+                );
+                FailureReason::NotDeleted.with_step(step)
+            }
             false => FailureReason::HoldsData.into(),
         };
         items.entry(name).and_modify(|item| item.remain(failure, reason));
@@ -115,6 +126,21 @@ pub async fn plan_undo<'p>(
     let restore =
         KubernetesRestore { backup, plan, kept_extras, options, wait: None, applied: None };
     Ok(Box::new(RestoreUndo::of(Box::new(restore), items.into_values().collect()).await?))
+}
+
+/// Leaves out the writes that lose data, if they would block the overwrite of other `changed` objects.
+/// No policy could otherwise undo those without the loss.
+fn skip_data_loss(plan: &mut KubePlan, mut changed: HashSet<ObjectName>) {
+    let loses_data = |it: &&mut PlannedObject| {
+        (it.ground, it.action) == (ActionGround::DataLoss, RestoreAction::Conflict)
+    };
+    let blocking: Vec<_> = plan.objects.iter_mut().filter(loses_data).collect();
+    for object in &blocking {
+        changed.remove(&object.name);
+    }
+    for object in blocking.into_iter().filter(|_| !changed.is_empty()) {
+        object.propose(ActionGround::DataLoss, RestoreAction::Skip, object.reason.clone());
+    }
 }
 
 /// Leaves out the objects that cannot be put back, which would otherwise postpone all deletions.
