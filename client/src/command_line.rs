@@ -91,6 +91,10 @@ impl std::fmt::Display for CommandLine {
 }
 
 impl AdviceReader for CommandLine {
+    fn prunes(&self) -> bool {
+        self.has("--prune")
+    }
+
     fn allows_data_loss(&self) -> bool {
         self.has("--allow-data-loss")
     }

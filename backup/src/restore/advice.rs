@@ -55,6 +55,11 @@ pub trait AdviceReader {
         false
     }
 
+    /// Returns whether the repeated request deletes the objects that the backup lacks.
+    fn prunes(&self) -> bool {
+        false
+    }
+
     /// Returns the name by which this reader knows an item.
     fn name(&self, path: &str) -> String {
         plain(if path.is_empty() { "the target itself" } else { path })
@@ -141,7 +146,7 @@ impl Advice {
 
     /// Returns the remedies as sentences, each on a new line.
     pub fn render(&self, reader: &dyn AdviceReader) -> String {
-        let remedies = self.remedies();
+        let remedies = self.remedies(reader);
         let mut lines = Vec::new();
         for (index, remedy) in remedies.iter().enumerate() {
             let items = match &remedy.items[..] {
@@ -168,24 +173,13 @@ impl Advice {
             text.extend(
                 follow_up.and_then(|it| reader.repeat(it)).map(|how| format!(". Then {how}")),
             );
-            let overwrites = matches!(
-                remedy.kind,
-                RemedyKind::Run {
-                    change: RequestChange::OnConflict(
-                        ConflictPolicy::Overwrite | ConflictPolicy::Recreate
-                    ),
-                    ..
-                }
-            );
-            let allowed = (overwrites && reader.allows_data_loss()).then_some(&DATA_LOSS);
-            let losses: String =
-                allowed.into_iter().chain(&remedy.losses).map(|loss| format!("{loss}; ")).collect();
+            let losses: String = remedy.losses.iter().map(|loss| format!("{loss}; ")).collect();
             lines.push(losses + &text);
         }
         lines.join("\n")
     }
 
-    fn remedies(&self) -> Vec<Remedy> {
+    fn remedies(&self, reader: &dyn AdviceReader) -> Vec<Remedy> {
         let has = |reason| self.failures.keys().any(|failure| failure.reason == reason);
         let mut remedies = Vec::new();
         for (failure, items) in &self.failures {
@@ -205,14 +199,10 @@ impl Advice {
                      delete data",
                 ),
             ];
-            // A conflict policy leaves out differing items without naming each one.
-            let mut reasons = self.reasons();
-            reasons.retain(|it| {
-                !matches!(it, FailureReason::DataLoss | FailureReason::DeletionPostponed)
-            });
-            let change = match reasons[..] {
-                [FailureReason::Conflict] => RequestChange::OnConflict(ConflictPolicy::Skip),
-                _ => RequestChange::Omit(rest.clone()),
+            // A conflict policy leaves out all conflicts, without naming each one.
+            let change = match has(FailureReason::Conflict) {
+                true => RequestChange::OnConflict(ConflictPolicy::Skip),
+                false => RequestChange::Omit(rest.clone()),
             };
             remedies.push(Remedy {
                 items: Vec::new(),
@@ -223,14 +213,22 @@ impl Advice {
                 },
             });
         }
-        let deletes = has(FailureReason::DeletionPostponed);
-        for remedy in remedies.iter_mut().filter(|_| deletes) {
+        for remedy in &mut remedies {
             let change = match &remedy.kind {
                 RemedyKind::Run { change, .. } => Some(change),
                 _ => remedy.follow_up(),
             };
-            if change.is_some_and(|it| *it != RequestChange::Compare) {
+            let Some(change) = change.filter(|it| **it != RequestChange::Compare) else { continue };
+            if matches!(change, RequestChange::OnConflict(policy) if *policy != ConflictPolicy::Skip)
+                && reader.allows_data_loss()
+            {
+                remedy.losses.insert(0, DATA_LOSS);
+            }
+            if has(FailureReason::DeletionPostponed) {
                 remedy.losses.push("the deletions in the plan will take place");
+            } else if has(FailureReason::WasTerminating) && reader.prunes() {
+                // Terminating objects suspend pruning only while they are skipped.
+                remedy.losses.push("selected objects that the backup lacks may then be deleted");
             }
         }
         remedies
@@ -307,12 +305,14 @@ impl Advice {
                     "finishing a deletion can permanently erase data: a volume, unless you first set \
                      its reclaim policy to Retain, and anything that a finalizer manages",
                 ),
-                wait("the deletion has finished"),
+                wait("the deletion has finished. If a finalizer blocks it, repair its controller"),
             )],
             Reason::Changed => vec![(None, wait("no other client is making changes"))],
             Reason::Unavailable if failure.step.is_some() => fix(""),
             Reason::Unavailable => vec![(None, wait("the server responds without errors"))],
-            Reason::Forbidden => fix("ask an administrator for the missing permissions"),
+            Reason::Forbidden => {
+                fix("ask an administrator for the missing permissions, or for valid credentials")
+            }
             Reason::Denied => fix("get an exemption from the admission policy, webhook or quota"),
             Reason::WebhookDown => fix("repair the backend of the webhook that the error names"),
             Reason::MissingDependency => fix("create the missing object that the error names"),

@@ -38,7 +38,8 @@ impl RestorePlan<'_> {
     /// `failed` has one entry for each part.
     fn advice(&self, failed: &[FailedItems]) -> Advice {
         let items = failed.iter().flatten().map(|(path, failure)| (path.as_str(), failure));
-        Advice::of_items(Operation::Restore, items, self.rest(failed))
+        let rest = failed.iter().any(|it| !it.is_empty()).then(|| self.rest(failed));
+        Advice::of_items(Operation::Restore, items, rest.flatten())
     }
 
     /// Selects the items that have not failed. Returns `None` if there are none, or if a failed item

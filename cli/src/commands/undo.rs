@@ -93,9 +93,7 @@ pub(crate) async fn run(mut arguments: UndoArgs, context: &Context) -> Result<()
     let key = arguments.key.read(context)?;
     // Another restore may be the last one by the time that the user follows the advice.
     let id = restore.filter(|_| arguments.id.is_none()).map(|it| it.id.as_str());
-    // An undo prints no command that deletes a PVC, even if the user's own could.
-    let words = arguments.words.iter().filter(|word| *word != "--allow-data-loss").cloned();
-    let command = CommandLine::new(words).with(id.as_slice());
+    let command = CommandLine::new(arguments.words.clone()).with(id.as_slice());
     let request = UndoRequest {
         id: arguments.id.clone(),
         is_dry_run: arguments.dry_run,
@@ -133,14 +131,19 @@ struct UndoOutput<'a> {
 
 impl AdviceReader for UndoPrinter<'_> {
     fn repeat(&self, change: &RequestChange) -> Option<String> {
-        match change {
-            RequestChange::Omit(_) => {
-                self.command.repeat(&RequestChange::OnConflict(ConflictPolicy::Skip))
-            }
-            RequestChange::AllowDataLoss => Some("add --allow-data-loss".to_owned()),
-            RequestChange::Compare | RequestChange::Transform => None,
-            change => self.command.repeat(change),
-        }
+        let change = match change {
+            RequestChange::Omit(_) => &RequestChange::OnConflict(ConflictPolicy::Skip),
+            RequestChange::AllowDataLoss => return Some("add --allow-data-loss".to_owned()),
+            RequestChange::Compare | RequestChange::Transform => return None,
+            change => change,
+        };
+        let command = self.command.repeat(change)?;
+        // An undo prints no command that deletes a PVC, even if the user's own could.
+        if self.allows_data_loss() { CommandLine::default().repeat(change) } else { Some(command) }
+    }
+
+    fn allows_data_loss(&self) -> bool {
+        self.arguments.allow_data_loss
     }
 }
 

@@ -96,4 +96,12 @@ async fn advice_resolves_obstacles_in_a_directory() {
     printed.assert_reasons(&[FailureReason::Conflict]);
     assert_eq!(follow(&mut terminal, printed, 2).await, Ending::Success);
     assert_eq!(terminal.script("cmp {original,own}/dump; stat -c %a own").await, "710\n");
+
+    // Obstacles of several kinds are left out in one step.
+    terminal.script("mkdir -p mixed/dump; touch mixed/dump/x mixed/docs mixed/file-1").await;
+    let printed =
+        terminal.run(&format!("strongroom restore {} --to mixed {flags}", agent.cluster)).await;
+    printed.assert_reasons(&[FailureReason::Conflict, FailureReason::Blocked]);
+    let rest = terminal.run(printed.advice.lines().last().expect("a command")).await;
+    assert!(rest.is_success, "{rest:#?}");
 }

@@ -42,7 +42,7 @@ fn terminal(agent: &Agent, server: &KubeServer, namespace: &str) -> Terminal {
     let prelude = format!(
         "export KUBECONFIG={:?}; NS={namespace}; CLUSTER={}; FLAGS='{}'
          kubectl() {{ {kubectl:?} \"$@\"; }}; k() {{ kubectl -n $NS \"$@\"; }}
-         backup() {{ strongroom backup now --config {:?} >/dev/null; }}
+         backup() {{ strongroom backup now --config {:?} -o json >backup.json; }}
          restore() {{ strongroom restore $CLUSTER --to-kubernetes $FLAGS \"$@\"; }}
          undo() {{ strongroom undo --yes $FLAGS \"$@\"; }}{FUNCTIONS}",
         server.kubeconfig("admin"),
@@ -122,6 +122,11 @@ async fn run_cases(test: &str, cases: &[Case]) {
 #[tests::second_tier]
 async fn advice_resolves_conflicts_and_choices() {
     run_cases("advice_resolves_conflicts_and_choices", cases::CHOICES).await;
+}
+
+#[tests::second_tier]
+async fn advice_resolves_unfinished_deletions() {
+    run_cases("advice_resolves_unfinished_deletions", cases::DELETIONS).await;
 }
 
 #[tests::second_tier]

@@ -51,7 +51,7 @@ const CASE: Case = Case {
     finally: &[],
 };
 
-pub(super) const ALL: [&[Case]; 5] = [CHOICES, REJECTIONS, PASSING, DEPENDENTS, UNDOS];
+pub(super) const ALL: [&[Case]; 6] = [CHOICES, DELETIONS, REJECTIONS, PASSING, DEPENDENTS, UNDOS];
 
 const DATABASE: &str = r#"make "$(workload StatefulSet db ", replicas: 1, persistentVolumeClaimRetentionPolicy: {whenScaled: Delete},
     volumeClaimTemplates: [$(claim data)]")""#;
@@ -128,41 +128,6 @@ pub(super) const CHOICES: &[Case] = &[
         ..CASE
     },
     Case {
-        name: "a backup with a terminating object, after other changes",
-        before: r#"make "$(secret stuck ', finalizers: [example.com/hold]')""#,
-        accident: r#"k delete secret stuck --wait=false; edit other new; make "$(map newer)"; backup
-            merge '{metadata: {finalizers: null}}' secret stuck; edit other damaged"#,
-        command: "restore -n $NS --on-conflict overwrite --prune",
-        reasons: &[WasTerminating],
-        finally: &[
-            "[ $(value other)$(value newer) = newold ]; k get secret stuck",
-            "[ $(value other)$(value newer) = newold ]; lacks secret stuck",
-        ],
-        ..CASE
-    },
-    Case {
-        name: "a backup of two namespaces that were being deleted, after other changes",
-        before: r#"for team in a b; do kubectl create namespace $NS-$team; done
-            within() { NS=$NS-$1 "${@:2}"; }
-            for team in a b; do within $team make "$(secret stuck ', finalizers: [example.com/hold]')"; done
-            within a make "$(map app)""#,
-        accident: r#"begin() { kubectl delete namespace $NS-$1 --wait=false; within $1 k delete configmap app --ignore-not-found; backup; }
-            begin a; within b make "$(map app)"; backup; edit other new; begin b
-            for team in a b; do within $team merge '{metadata: {finalizers: null}}' secret stuck; done
-            await lacks namespace $NS-a $NS-b; edit other damaged"#,
-        command: "restore -n $NS,$NS-a,$NS-b --on-conflict overwrite",
-        reasons: &[WasTerminating],
-        mentions: &["complete only in an earlier backup"],
-        alternatives: 4,
-        finally: &[
-            "[ $(value other) = new ]",
-            "[ $(value other) = new ]",
-            "[ $(value other) = new ]; kubectl -n $NS-a get configmap/app secret/stuck",
-            "[ $(value other) = new ]; kubectl -n $NS-b get configmap/app secret/stuck",
-        ],
-        ..CASE
-    },
-    Case {
         name: "a conflict in a restore that may delete a claim",
         before: DATABASE,
         accident: r#"k scale statefulset db --replicas 2; make "$(claim data-db-1)""#,
@@ -181,11 +146,108 @@ pub(super) const CHOICES: &[Case] = &[
         ..CASE
     },
     Case {
+        name: "an object that the newest backup lacks, and one that changed since",
+        before: r#"make "$(map app)""#,
+        accident: "k delete configmap other; backup; edit app new; backup",
+        command: "restore configmap/other configmap/app -n $NS --on-conflict overwrite",
+        mentions: &["will be saved, and then replaced; to restore from"],
+        alternatives: 1,
+        finally: &["value other"],
+        ..CASE
+    },
+    Case {
         name: "an object that the newest backup lacks",
         accident: "k delete configmap other; backup",
         command: "restore configmap/other -n $NS",
         alternatives: 1,
         finally: &["value other"],
+        ..CASE
+    },
+];
+
+/// Two more namespaces, `$NS-a` and `$NS-b`, whose deletions cannot finish.
+const TEAMS: &str = r#"within() { NS=$NS-$1 "${@:2}"; }
+    for team in a b; do
+        kubectl create namespace $NS-$team; within $team make "$(secret stuck ', finalizers: [example.com/hold]')" "$(map app)"
+    done"#;
+/// Deletes them, with changes in between and a backup after each step.
+const TEAMS_ARE_DELETED: &str = r#"begin() { kubectl delete namespace $NS-$1 --wait=false; within $1 k delete configmap app --ignore-not-found; backup; }
+    begin a; within b edit app new; backup; edit other new; begin b
+    for team in a b; do within $team merge '{metadata: {finalizers: null}}' secret stuck; done
+    await lacks namespace $NS-a $NS-b; edit other damaged; cp backup.json during.json"#;
+/// A kind of its own, with the objects `stuck` and `app`.
+const WIDGETS: &str = r#"make "{apiVersion: apiextensions.k8s.io/v1, kind: CustomResourceDefinition, metadata: {name: widgets.$NS.example},
+      spec: {group: $NS.example, scope: Namespaced, names: {kind: Widget, plural: widgets},
+      versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object}}}]}}"
+    widget() { echo "{apiVersion: $NS.example/v1, kind: Widget, metadata: {name: $1 ${2-}}}"; }
+    await accepts "$(widget app)"; make "$(widget app)" "$(widget stuck ', finalizers: [example.com/hold]')"
+    until backup; strongroom find app -n $NS --cluster $CLUSTER $FLAGS | grep Widget; do sleep 0.1; done"#;
+
+/// Backups and restores during a deletion.
+pub(super) const DELETIONS: &[Case] = &[
+    Case {
+        name: "a backup with a terminating object, after other changes",
+        before: r#"make "$(secret stuck ', finalizers: [example.com/hold]')""#,
+        accident: r#"k delete secret stuck --wait=false; edit other new; make "$(map newer)"; backup
+            merge '{metadata: {finalizers: null}}' secret stuck; edit other damaged; make "$(map extra)""#,
+        command: "restore -n $NS --on-conflict overwrite --prune",
+        reasons: &[WasTerminating],
+        finally: &[
+            "[ $(value other)$(value newer) = newold ]; k get secret stuck",
+            "[ $(value other)$(value newer) = newold ]; lacks secret/stuck configmap/extra",
+        ],
+        ..CASE
+    },
+    Case {
+        name: "two of three namespaces were being deleted",
+        before: TEAMS,
+        accident: TEAMS_ARE_DELETED,
+        command: "restore -n $NS,$NS-a,$NS-b --on-conflict overwrite",
+        reasons: &[WasTerminating],
+        mentions: &["complete only in an earlier backup"],
+        alternatives: 4,
+        finally: &[
+            "[ $(value other) = new ]",
+            "[ $(value other) = new ]",
+            "[ $(value other)$(NS=$NS-a value app) = newold ]",
+            "[ $(value other)$(NS=$NS-b value app) = newnew ]",
+        ],
+        ..CASE
+    },
+    Case {
+        name: "both namespaces were being deleted",
+        before: TEAMS,
+        accident: TEAMS_ARE_DELETED,
+        command: "restore -n $NS-a,$NS-b",
+        reasons: &[WasTerminating],
+        meanwhile: r#"restore -n $NS-a,$NS-b --at before-deletion --dry-run 2>&1 | grep "restore the selection in namespace $NS-b from""#,
+        alternatives: 3,
+        finally: &[
+            "",
+            // The backup of a terminating namespace lacks objects, which must not be pruned.
+            r#"restore -n $NS,$NS-a --kind configmap --on-conflict skip --prune --backup $(jq -e .sequence during.json)
+               [ $(NS=$NS-a value app) = old ]"#,
+            "[ $(NS=$NS-b value app) = new ]",
+        ],
+        ..CASE
+    },
+    Case {
+        name: "a CRD is being deleted",
+        before: WIDGETS,
+        accident: "k delete crd widgets.$NS.example --wait=false; await lacks widgets.$NS.example app; await rejects \"$(widget app)\"",
+        reasons: &[Terminating],
+        repair: "merge '{metadata: {finalizers: null}}' widgets.$NS.example stuck; await lacks crd widgets.$NS.example",
+        finally: &["k get widgets.$NS.example app stuck"],
+        ..CASE
+    },
+    Case {
+        name: "a CRD was being deleted",
+        before: WIDGETS,
+        accident: "k delete crd widgets.$NS.example --wait=false; await lacks widgets.$NS.example app; backup
+            merge '{metadata: {finalizers: null}}' widgets.$NS.example stuck; await lacks crd widgets.$NS.example",
+        reasons: &[WasTerminating],
+        alternatives: 3,
+        finally: &["", "", "k get widgets.$NS.example app stuck"],
         ..CASE
     },
 ];
@@ -446,12 +508,22 @@ pub(super) const UNDOS: &[Case] = &[
         accident: r#"k scale statefulset db --replicas 1; k delete configmap other; restore -n $NS --on-conflict overwrite
             make "$(claim data-db-1)"; edit other new"#,
         command: "undo",
-        reasons: &[Conflict],
-        mentions: &["--on-conflict overwrite"],
+        reasons: &[DataLoss, Conflict],
         alternatives: 1,
         finally: &[
             "lacks configmap other; [ $(k get statefulset db -o 'jsonpath={.spec.replicas}') = 2 ]",
         ],
+        ..CASE
+    },
+    Case {
+        name: "someone deletes an object that the restore failed to prune",
+        before: r#"make "$(secret db)""#,
+        accident: r#"k delete secret/db configmap/other; make "$(map intruder)"; quota secrets "$(secret db)"
+            restore -n $NS --kind secret,configmap --prune || k delete configmap intruder"#,
+        command: "undo",
+        reasons: &[Conflict, DeletionPostponed],
+        mentions: &["it was deleted after the restore"],
+        meanwhile: "lacks configmap intruder",
         ..CASE
     },
     Case {

@@ -267,7 +267,7 @@ async fn kubernetes_namespace_users_and_helm_releases_recover() {
     let advice = Printed::of(&partial).advice;
     let rest =
         advice.lines().skip_while(|it| !it.contains("everything else")).nth(1).expect(&advice);
-    assert_mentions(rest, &["--exclude rbac.authorization.k8s.io"]);
+    assert_mentions(rest, &["--exclude /rbac.authorization.k8s.io"]);
     paste(&shell.agent.cli, rest).await.success();
     assert_eq!(shell.get("cm/app").await["data"]["a"], "old");
 

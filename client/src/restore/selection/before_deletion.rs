@@ -202,7 +202,11 @@ async fn search(search: BackupSearch<'_>, opened: &OpenedBackup) -> Result<Delet
         found.choice
     {
         let start = SearchStart::Listed(found.history.backups[index].sequence.get());
-        found.backup = intact_backup::find(search, opened, start).await?;
+        let mut backup = intact_backup::find(search, opened, start).await?;
+        if let Some(backup) = &mut backup {
+            backup.caveat = found.later_changes(backup.sequence);
+        }
+        found.backup = backup;
     }
     Ok(found)
 }
@@ -219,6 +223,30 @@ impl DeletionSearch {
             after.id(),
             datetime::local(after.committed_ms, session.time_zone())
         ))
+    }
+
+    /// Names the parts of the selection that changed between the backup `chosen` and their own deletion.
+    fn later_changes(&self, chosen: u64) -> Option<String> {
+        let backups = &self.history.backups;
+        let at = backups.iter().position(|it| it.sequence.get() == chosen);
+        let changed = self.history.states.iter().enumerate().filter_map(|(part, states)| {
+            let TimelineChoice::Deleted { index, .. } =
+                last_good_backup(std::slice::from_ref(states), false)
+            else {
+                return None;
+            };
+            let is_same = at.is_some_and(|at| {
+                at <= index || states[at].contents.items == states[index].contents.items
+            });
+            (!is_same).then(|| format!("{} from {}", self.history.label(part), backups[index].id()))
+        });
+        let changed = Vec::from_iter(changed).join(", and ");
+        (!changed.is_empty()).then(|| {
+            format!(
+                "some items changed between the first deletion and their own. To keep those changes, \
+                 restore {changed} instead"
+            )
+        })
     }
 
     /// Returns [`BackupBeforeDeletion::alternatives`].
@@ -250,13 +278,7 @@ impl DeletionSearch {
                         id(0)
                     ));
                 }
-                if backups[deletion.before].sequence.get() > backup.sequence {
-                    warnings.push(format!(
-                        "some selected items were already being deleted in the later backups up to \
-                         {}. To keep the changes that they recorded, restore from that one instead",
-                        id(deletion.before)
-                    ));
-                }
+                warnings.extend(backup.caveat.clone());
                 self.describe(part, deletion, session)
             }
             TimelineChoice::NotDeleted { index: 0, largest }

@@ -7,7 +7,7 @@ use std::collections::{BTreeSet, HashSet};
 
 use backup::OpenedBackup;
 use backup::patterns::Patterns;
-use backup::restore::{SelectionSurvey, TerminatingItem};
+use backup::restore::{ConflictPolicy, SelectionSurvey, TerminatingItem};
 use backup::store::BackupSelector;
 use backup::text::escape::plain;
 use proto::detail;
@@ -95,6 +95,10 @@ pub(crate) struct Recommendation {
     pub(crate) example: String,
     /// The flags that the restore needs in addition, each with a leading space.
     pub(crate) flags: String,
+    /// A warning about the later changes to the selection that this backup lacks.
+    pub(crate) caveat: Option<String>,
+    /// Whether the command replaces existing items.
+    overwrites: bool,
     /// Whether `--at before-deletion` selects this backup.
     pub(crate) is_before_deletion: bool,
     state: SelectionState,
@@ -130,12 +134,15 @@ impl Recommendation {
     pub(crate) fn advice(&self, observer: &dyn RestoreObserver) -> Option<String> {
         if self.is_intact()
             && self.flags.is_empty()
+            && self.caveat.is_none()
             && observer.offer_backup(&self.id, &self.committed)
         {
             return None;
         }
         let (Self { id: backup, committed, .. }, command) = (self, self.command(observer));
-        Some(plain(&match self.state {
+        let caveat: String =
+            self.caveat.iter().map(|caveat| format!("{caveat}. Otherwise, ")).collect();
+        let instruction = match self.state {
             SelectionState::Intact { stuck: 0 } | SelectionState::Absent => {
                 format!("to restore from {backup}, committed {committed}, run: {command}")
             }
@@ -148,7 +155,14 @@ impl Recommendation {
                 "no backup from before the deletion was found. To recreate the objects that were \
                  terminating in {backup}, committed {committed}, run: {command}"
             ),
-        }))
+        };
+        let loss = match self.overwrites {
+            true => {
+                "selected items that changed since that backup will be saved, and then replaced; "
+            }
+            false => "",
+        };
+        Some(plain(&format!("{caveat}{loss}{instruction}")))
     }
 }
 
@@ -257,6 +271,11 @@ async fn describe(
         items: survey.selected.len(),
         example: survey.selected.first().map(|index| path_of(&items[*index])).unwrap_or_default(),
         flags: more,
+        caveat: None,
+        overwrites: matches!(
+            request.on_conflict,
+            ConflictPolicy::Overwrite | ConflictPolicy::Recreate
+        ),
         is_before_deletion: false,
         state,
     })

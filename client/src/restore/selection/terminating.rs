@@ -5,17 +5,18 @@ use std::collections::BTreeSet;
 
 use backup::OpenedBackup;
 use backup::patterns::Patterns;
-use backup::restore::{Advice, FailureReason, Omission, Operation, RestorePlan};
+use backup::restore::{Advice, FailureReason, Omission, Operation, RestorePlan, TerminatingItem};
 use backup::text::escape::plain;
 use proto_types::{Code, count};
 
 use super::before_deletion;
 use super::intact_backup::{self, BackupSearch, SearchStart, flags};
 use crate::Error;
+use crate::backup::items::targets::defined_namespace;
 use crate::restore::{RestoreContext, RestoreMode};
 
-/// The number of terminating namespaces for which an error names an earlier backup.
-const NAMESPACES_MAX: usize = 5;
+/// The number of terminating namespaces and CRDs for which an error names an earlier backup.
+const GROUPS_MAX: usize = 5;
 
 /// Returns the paths of the skipped objects.
 pub(crate) fn skipped(plan: &RestorePlan<'_>) -> Vec<String> {
@@ -45,8 +46,13 @@ pub(crate) async fn error(
         paths.first().map_or("", String::as_str),
     );
     let survey = intact_backup::survey(request, opened).await.unwrap_or_default();
-    if !is_everything && survey.terminating.iter().any(|item| item.group_pattern.is_some()) {
-        message += ". A terminating namespace may be complete only in an earlier backup";
+    let group = |item: &TerminatingItem| {
+        let namespace = defined_namespace(&opened.manifest().items[item.index]);
+        item.group_pattern.clone().or(namespace.map(|name| format!("/*/*/{name}/*")))
+    };
+    let groups: BTreeSet<String> = survey.terminating.iter().filter_map(group).collect();
+    if !is_everything && !groups.is_empty() {
+        message += ". A terminating namespace or CRD may be complete only in an earlier backup";
     }
     let patterns = intact_backup::patterns(opened, &survey.terminating);
     let failure = FailureReason::WasTerminating.into();
@@ -57,16 +63,20 @@ pub(crate) async fn error(
     if is_everything {
         error = error.with_detail(proto::detail::UNCHANGED, "true");
     }
+    if context.backup.is_file() {
+        return error;
+    }
     if is_everything {
         let found = before_deletion::search_instead_of(context, opened).await;
-        let earlier = found.and_then(|found| found.backup);
-        return earlier.iter().fold(error, |error, it| it.add_to(error, context.observer));
+        match found.and_then(|found| found.backup) {
+            Some(earlier) if earlier.caveat.is_some() && groups.len() > 1 => {}
+            Some(earlier) => return earlier.add_to(error, context.observer),
+            None => return error,
+        }
     }
-    // This backup lacks the objects that a namespace had already lost. Only that namespace
-    // may go back to an earlier one.
-    let namespaces = survey.terminating.iter().filter_map(|item| item.group_pattern.clone());
-    let namespaces = BTreeSet::from_iter(namespaces.filter(|_| !context.backup.is_file()));
-    for pattern in namespaces.into_iter().take(NAMESPACES_MAX) {
+    // This backup lacks the objects that a namespace or a CRD had already lost. Each of those goes
+    // back to before its own deletion, and nothing else does.
+    for pattern in groups.into_iter().take(GROUPS_MAX) {
         let Ok(scope) = Patterns::new(std::slice::from_ref(&pattern)) else { continue };
         let search = BackupSearch { scope: Some(&scope), ..BackupSearch::of(context) };
         let start = SearchStart::Listed(info.sequence.get());

@@ -364,9 +364,9 @@ fn refuse_conflicts(report: &UndoReport, targets: &[JournalTarget]) -> Result<()
     let conflicts = || report.items(UndoAction::Conflict);
     let Some(first) = conflicts().min_by_key(|item| !item.data_loss) else { return Ok(()) };
     let alike = || conflicts().filter(|it| it.data_loss == first.data_loss);
-    let (problem, failure) = match first.data_loss {
-        true => ("cannot be undone without losing data", FailureReason::DataLoss.into()),
-        false => ("may have changed after the restore", FailureReason::Conflict.into()),
+    let problem = match first.data_loss {
+        true => "cannot be undone without losing data",
+        false => "may have changed after the restore",
     };
     let mut full = report.targets.iter().zip(targets).filter(|(_, target)| !target.has_record);
     let message =
@@ -381,7 +381,9 @@ fn refuse_conflicts(report: &UndoReport, targets: &[JournalTarget]) -> Result<()
         };
     let postponed = FailureReason::DeletionPostponed.into();
     let deleted = report.items(UndoAction::Delete).map(|item| (item.path.as_str(), &postponed));
-    let items = alike().map(|item| (item.path.as_str(), &failure)).chain(deleted);
+    let (loses_data, changed) = (FailureReason::DataLoss.into(), FailureReason::Conflict.into());
+    let failure = |item: &UndoItem| if item.data_loss { &loses_data } else { &changed };
+    let items = conflicts().map(|item| (item.path.as_str(), failure(item))).chain(deleted);
     let advice =
         Advice::of_items(Operation::Undo, items, report.has_changes().then(Omission::default));
     Err(Error::new(Code::Conflict, plain(&message) + "; nothing was changed").with_advice(advice))

@@ -294,7 +294,8 @@ impl RequestJob<'_> {
                 format!("Cannot restore {failed}.{}{others}", status.example("Failed"))
             }
             _ if terminating > 0 => format!(
-                "Skipped {} that the backup shows as being deleted. Select an earlier backup.",
+                "Skipped {} that the backup shows as being deleted. To restore such an object, name it in `include`, \
+                 or select an earlier backup.",
                 count(terminating, "object")
             ),
             RestoreVerdict::AllSkipped { .. } => {

@@ -10,7 +10,7 @@ use tests::ui::UiSession;
 use tests::wait::until;
 use tests::{Cli, KubeProxy, KubeProxyFault, KubeServer, text};
 
-use crate::advice::driver;
+use crate::advice::driver::Printed;
 use crate::kubernetes::backup::start_cluster;
 use crate::kubernetes::restore::{arguments_by, note, outcome, restore};
 
@@ -219,9 +219,9 @@ async fn kubernetes_errors_recommend_a_backup_from_before_the_deletion() {
     refused.assert_refused("one object", Code::Partial, &["--exclude core/ConfigMap/shop/held"]);
     let events = agent.cli.json(&["audit", "list", "--cluster", &agent.cluster]).await.to_string();
     assert!(events.contains(Code::Partial.as_str()), "{events}");
-    let message = refused.error().1;
-    let only_skipped = &message[message.find("the skipped objects, run").expect("it is offered")..];
-    let _ = paste(&agent.cli, &driver::recommended(only_skipped, "restore")).await.success();
+    let advice = Printed::of(&refused).advice;
+    let only_skipped = advice.lines().nth(1).expect("a command");
+    let _ = paste(&agent.cli, only_skipped).await.success();
     assert!(server.has(&format!("{maps}/held")).await);
     assert_eq!(server.get(&format!("{maps}/web")).await["data"], web["data"]);
 }

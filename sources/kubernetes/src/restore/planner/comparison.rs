@@ -107,6 +107,8 @@ impl PlannedObject {
         let Some(kind) = &self.kind else { return };
         let is_view = kind.is_view();
         let is_writable = kind.supports("create") && kind.supports("patch");
+        // While a CRD is terminating, its kind is served with only the verbs that read and delete.
+        let is_ending = kind.name.is_extension() && kind.supports("deletecollection");
         (self.target.uid, self.target.owner_uids) = (seen.uid, seen.owner_uids);
         self.target.is_released = seen.is_released;
         self.target.lacks_status = seen.lacks_status;
@@ -124,6 +126,8 @@ impl PlannedObject {
         if seen.found != LiveObjectState::Same && is_view {
             let reason = format!("objects of this kind are read-only views{detail}");
             self.propose(ActionGround::Obstacle, RestoreAction::Skip, reason);
+        } else if !is_writable && is_ending {
+            self.refuse(FailureReason::Terminating, format!("its CRD is being deleted{detail}"));
         } else if !is_writable {
             let reason = "the API server does not allow creating or patching this kind";
             self.refuse(FailureReason::Unrestorable, format!("{reason}{detail}"));

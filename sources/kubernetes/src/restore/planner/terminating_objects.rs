@@ -100,6 +100,10 @@ pub async fn terminating_items(
         .iter()
         .filter_map(|it| Some((it.name, start_of(it.ending.as_ref()?)?)))
         .collect();
+    let of_crd = |it: &DeletionCandidate<'_>| {
+        Some((terminating::crd_kind(it.name, it.ending.as_ref()?)?, *started.get(it.name)?))
+    };
+    let kinds: HashMap<_, _> = candidates.iter().filter_map(of_crd).collect();
     // Any other cascade started with one of these deletions, so the latest is an upper bound.
     let latest = started.values().max().copied().unwrap_or(backup.info().taken_ms);
     let mut found = Vec::new();
@@ -109,12 +113,17 @@ pub async fn terminating_items(
         if reason.is_none() || !selected.contains(index) {
             continue;
         }
-        let own = started.get(object.name).copied();
+        let ObjectName { kind, namespace, .. } = object.name;
         let of_namespace = object.name.namespace_name().and_then(|it| started.get(&it).copied());
         let of_owners = object.owners.iter().filter_map(|it| started.get(it).copied()).max();
-        let since = own.into_iter().chain(of_namespace).min().or(of_owners).unwrap_or(latest);
-        let namespace = object.name.namespace.as_ref().filter(|_| of_namespace == Some(since));
-        let group_pattern = namespace.map(|namespace| format!("/*/*/{namespace}/*"));
+        // The deletion of a namespace or a CRD includes the objects that were already stuck.
+        let (since, group_pattern) = match (of_namespace.zip(namespace.as_ref()), kinds.get(kind)) {
+            (Some((since, namespace)), _) => (since, Some(format!("/*/*/{namespace}/*"))),
+            (None, Some(since)) => (*since, Some(format!("{kind}/**"))),
+            (None, None) => {
+                (started.get(object.name).copied().or(of_owners).unwrap_or(latest), None)
+            }
+        };
         found.push(TerminatingItem { index: *index, since, group_pattern });
     }
     Ok(found)

@@ -23,6 +23,7 @@ use super::{KubeOptions, consequences};
 use crate::api::ApiFailure;
 use crate::api::kinds::ServedKind;
 use crate::objects::name::{KindName, ObjectName};
+use crate::objects::terminating;
 use crate::restore::rules::decide;
 use crate::restore::rules::helm_record::HelmRecord;
 use crate::{CLUSTER_ITEM, KindCatalog, KubeSelectionPolicy};
@@ -67,7 +68,7 @@ pub(super) async fn plan_extras(
         warnings: Vec::new(),
     };
     search.list(prunes).await;
-    search.keep_terminating_namespaces();
+    search.keep_terminating_namespaces(backup, options);
     let objects = if prunes { search.read_prunable().await } else { BTreeMap::new() };
     let ExtraSearch { graph, mut verdicts, warnings, .. } = search;
     plan.warnings.extend(warnings);
@@ -330,14 +331,20 @@ impl ExtraSearch<'_> {
     }
 
     /// Keeps the objects of namespaces that were partly deleted at the time of the backup.
-    fn keep_terminating_namespaces(&mut self) {
+    fn keep_terminating_namespaces(&mut self, backup: &OpenedBackup, options: &KubeOptions) {
         let plan = self.plan;
         let is_ending = |object: &&PlannedObject| {
             object.left_out == Some(OmissionReason::Ending)
                 || object.backup.was_terminating && object.name.namespace.is_none()
         };
-        let ending: HashSet<&String> =
-            plan.objects.iter().filter(is_ending).filter_map(|it| namespace_of(&it.name)).collect();
+        let planned = plan.objects.iter().filter(is_ending).filter_map(|it| namespace_of(&it.name));
+        // A selection of kinds or paths may leave the Namespace itself out of the plan.
+        let marked = backup.manifest().items.iter().filter(|item| terminating::is_marked(item));
+        let marked = marked
+            .filter_map(|item| ObjectName::parse(&item.key.path))
+            .filter(|name| name.kind.is("", "Namespace"))
+            .map(|name| decide::mapped(&name, &options.namespaces).name);
+        let ending: HashSet<String> = planned.cloned().chain(marked).collect();
         let reason = "the backup was taken while objects in its namespace were being deleted";
         self.verdicts
             .keep(|name| ending.contains(name.namespace.as_ref()?).then(|| reason.to_owned()));

@@ -228,7 +228,7 @@ impl KubernetesRestore<'_> {
     }
 
     /// Records the written objects that differ from the plan, for example because of server defaults
-    /// or a mutating webhook.
+    /// or a mutating webhook, and the objects that were not deleted.
     pub(crate) fn record_result(&self) -> Option<JournalRecord> {
         let mut record = JournalRecord::default();
         for (index, result) in &self.applied.as_ref()?.done {
@@ -239,6 +239,14 @@ impl KubernetesRestore<'_> {
             {
                 add_written(&mut record, &object.name, object.backup.is_key, "observed", bytes);
             }
+        }
+        // If an object that the restore failed to delete disappears later, someone else deleted it.
+        let failed = &self.applied.as_ref()?.deletions.failed;
+        let failed: BTreeSet<&String> = failed.iter().map(|item| &item.path).collect();
+        for deletion in
+            self.plan.deletions.iter().filter(|it| failed.contains(&it.name.to_string()))
+        {
+            add_written(&mut record, &deletion.name, false, "observed", &deletion.live.bytes);
         }
         (!record.items.is_empty()).then_some(record)
     }

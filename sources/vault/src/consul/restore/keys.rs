@@ -204,7 +204,7 @@ async fn plan_keys<'p>(
             Err(error) if error.is_forbidden() => line(
                 RestoreAction::Refused,
                 match consul.token {
-                    Some(_) => "the token lacks read permission",
+                    Some(_) => "the token lacks read permission, or is unknown",
                     None => "a token is needed: set CONSUL_HTTP_TOKEN or pass --consul-token-file",
                 },
             )
