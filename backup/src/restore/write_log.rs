@@ -93,6 +93,13 @@ impl WriteLog {
         self.any(|item| item.is_unknown() || item.change.is_some())
     }
 
+    /// Returns whether an item of this handle's target is known not to have been changed.
+    pub fn is_untouched(&self, path: &[u8]) -> bool {
+        let items = lock(&self.items);
+        let item = items.get(&self.target).and_then(|items| items.get(path));
+        item.is_none_or(|item| item.change.is_none() && !item.is_in_flight)
+    }
+
     fn any(&self, is_wanted: impl Fn(&LoggedItem) -> bool) -> bool {
         lock(&self.items).values().flat_map(BTreeMap::values).any(is_wanted)
     }

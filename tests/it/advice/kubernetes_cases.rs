@@ -527,6 +527,19 @@ pub(super) const UNDOS: &[Case] = &[
         ..CASE
     },
     Case {
+        name: "someone repairs an object that the restore failed to overwrite",
+        before: r#"make "$(secret db)""#,
+        accident: r#"k delete secret db; edit other leaked; as_tenant; grant secrets
+            k create role read --verb get,list --resource configmaps; k create rolebinding read --role read --user $NS
+            await k auth can-i list configmaps --as $NS
+            restore -n $NS --kind secret,configmap --on-conflict overwrite --into-cluster test --kubeconfig $NS.kubeconfig || edit other old"#,
+        command: "undo --kubeconfig $KUBECONFIG",
+        reasons: &[Conflict, DeletionPostponed],
+        mentions: &["it changed after the restore"],
+        meanwhile: "[ $(value other) = old ]",
+        ..CASE
+    },
+    Case {
         name: "a pruned object cannot be put back",
         accident: r#"k delete configmap other; make "$(secret db)"; restore -n $NS --prune; quota secrets "$(secret db)""#,
         command: "undo",

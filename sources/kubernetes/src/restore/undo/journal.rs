@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use backup::opened::OpenedBackup;
-use backup::restore::{JournalRecord, RestoreAction, RestoreError, contents};
+use backup::restore::{ItemOutcome, JournalRecord, RestoreAction, RestoreError, contents};
 use bundle::ItemKind;
 use proto_types::Code;
 use serde::{Deserialize, Serialize};
@@ -23,6 +23,8 @@ use crate::restore::KubernetesRestore;
 
 /// The path prefix of the items that hold a written form.
 const WRITTEN_PREFIX: &str = "written-";
+/// The label of the only form of an object that the restore failed to change.
+const UNTOUCHED: &str = "untouched";
 
 /// The changes that a restore planned.
 #[derive(Serialize, Deserialize)]
@@ -139,17 +141,22 @@ pub(crate) type ObjectForms = BTreeMap<String, Vec<Zeroizing<Vec<u8>>>>;
 /// Reads the written forms from a journal's files.
 pub(crate) async fn read_written(files: &[&OpenedBackup]) -> Result<ObjectForms, RestoreError> {
     let object_path = |path: &[u8]| {
-        let (_, path) = str::from_utf8(path).ok()?.strip_prefix(WRITTEN_PREFIX)?.split_once('/')?;
-        String::from_utf8(hex::decode(path).ok()?).ok()
+        let (label, path) =
+            str::from_utf8(path).ok()?.strip_prefix(WRITTEN_PREFIX)?.split_once('/')?;
+        Some((String::from_utf8(hex::decode(path).ok()?).ok()?, label == UNTOUCHED))
     };
     let mut forms = ObjectForms::new();
     for file in files {
         let items = file.manifest().items.iter().enumerate();
-        let paths: BTreeMap<usize, String> =
+        let paths: BTreeMap<usize, (String, bool)> =
             items.filter_map(|(at, item)| Some((at, object_path(&item.key.path)?))).collect();
         let mut read = contents(file, &Vec::from_iter(paths.keys().copied())).await?;
-        for (at, path) in paths {
-            forms.entry(path).or_default().extend(read.remove(&at));
+        for (at, (path, is_only)) in paths {
+            let forms = forms.entry(path).or_default();
+            if is_only {
+                forms.clear();
+            }
+            forms.extend(read.remove(&at));
         }
     }
     Ok(forms)
@@ -228,7 +235,7 @@ impl KubernetesRestore<'_> {
     }
 
     /// Records the written objects that differ from the plan, for example because of server defaults
-    /// or a mutating webhook, and the objects that were not deleted.
+    /// or a mutating webhook, and the objects that it failed to overwrite or delete.
     pub(crate) fn record_result(&self) -> Option<JournalRecord> {
         let mut record = JournalRecord::default();
         for (index, result) in &self.applied.as_ref()?.done {
@@ -240,13 +247,20 @@ impl KubernetesRestore<'_> {
                 add_written(&mut record, &object.name, object.backup.is_key, "observed", bytes);
             }
         }
-        // If an object that the restore failed to delete disappears later, someone else deleted it.
-        let failed = &self.applied.as_ref()?.deletions.failed;
-        let failed: BTreeSet<&String> = failed.iter().map(|item| &item.path).collect();
-        for deletion in
-            self.plan.deletions.iter().filter(|it| failed.contains(&it.name.to_string()))
-        {
-            add_written(&mut record, &deletion.name, false, "observed", &deletion.live.bytes);
+        // Any later change to these objects is someone else's, even if the restore had planned it.
+        let (applied, log) = (self.applied.as_ref()?, self.plan.api.write_log.as_ref());
+        let writes =
+            applied.done.iter().filter(|(_, result)| result.outcome == ItemOutcome::Failed);
+        let writes = writes.map(|(index, _)| &self.plan.objects[*index].path);
+        let failed: BTreeSet<&String> =
+            writes.chain(applied.deletions.failed.iter().map(|item| &item.path)).collect();
+        for (name, live, is_key) in safety::objects_to_save(&self.plan) {
+            if failed.contains(&name.to_string())
+                && log.is_some_and(|log| log.is_untouched(&name.path()))
+                && self.plan.key_secret.as_ref() != Some(name)
+            {
+                add_written(&mut record, name, is_key, UNTOUCHED, &live.bytes);
+            }
         }
         (!record.items.is_empty()).then_some(record)
     }
