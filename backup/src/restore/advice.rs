@@ -219,9 +219,8 @@ impl Advice {
                 _ => remedy.follow_up(),
             };
             let Some(change) = change.filter(|it| **it != RequestChange::Compare) else { continue };
-            if matches!(change, RequestChange::OnConflict(policy) if *policy != ConflictPolicy::Skip)
-                && reader.allows_data_loss()
-            {
+            let overwrites = matches!(change, RequestChange::OnConflict(policy) if *policy != ConflictPolicy::Skip);
+            if reader.allows_data_loss() && (overwrites || has(FailureReason::DeletionPostponed)) {
                 remedy.losses.insert(0, DATA_LOSS);
             }
             if has(FailureReason::DeletionPostponed) {

@@ -168,7 +168,7 @@ pub(super) const CHOICES: &[Case] = &[
 /// Two more namespaces, `$NS-a` and `$NS-b`, whose deletions cannot finish.
 const TEAMS: &str = r#"within() { NS=$NS-$1 "${@:2}"; }
     for team in a b; do
-        kubectl create namespace $NS-$team; within $team make "$(secret stuck ', finalizers: [example.com/hold]')" "$(map app)"
+        kubectl create namespace $NS-$team; kubectl label namespace $NS-$team team=$team; within $team make "$(secret stuck ', finalizers: [example.com/hold]')" "$(map app)"
     done"#;
 /// Deletes them, with changes in between and a backup after each step.
 const TEAMS_ARE_DELETED: &str = r#"begin() { kubectl delete namespace $NS-$1 --wait=false; within $1 k delete configmap app --ignore-not-found; backup; }
@@ -232,6 +232,19 @@ pub(super) const DELETIONS: &[Case] = &[
         ..CASE
     },
     Case {
+        name: "a namespace was being deleted, and has been recreated without its labels",
+        before: TEAMS,
+        accident: "kubectl delete namespace $NS-a --wait=false; within a k delete configmap app --ignore-not-found; backup
+            within a merge '{metadata: {finalizers: null}}' secret stuck; await lacks namespace $NS-a; kubectl create namespace $NS-a",
+        command: "restore -n $NS,$NS-a --on-conflict overwrite",
+        reasons: &[WasTerminating],
+        meanwhile: r#"strongroom restore $CLUSTER -n $NS-a --to yaml --format yaml $FLAGS 2>errors || grep "to restore from" errors
+            restore -n $NS,$NS-a --map-namespace $NS=$NS-c --map-namespace $NS-a=$NS-d --include "/*/*/$NS-a/*" --dry-run"#,
+        alternatives: 3,
+        finally: &["", "", "kubectl get namespace -l team=a -o name | grep $NS-a"],
+        ..CASE
+    },
+    Case {
         name: "a CRD is being deleted",
         before: WIDGETS,
         accident: "k delete crd widgets.$NS.example --wait=false; await lacks widgets.$NS.example app; await rejects \"$(widget app)\"",
@@ -243,11 +256,15 @@ pub(super) const DELETIONS: &[Case] = &[
     Case {
         name: "a CRD was being deleted",
         before: WIDGETS,
-        accident: "k delete crd widgets.$NS.example --wait=false; await lacks widgets.$NS.example app; backup
+        accident: "k delete crd widgets.$NS.example --wait=false; await lacks widgets.$NS.example app; backup; cp backup.json during.json
             merge '{metadata: {finalizers: null}}' widgets.$NS.example stuck; await lacks crd widgets.$NS.example",
         reasons: &[WasTerminating],
         alternatives: 3,
-        finally: &["", "", "k get widgets.$NS.example app stuck"],
+        finally: &[
+            "",
+            "",
+            "restore -n $NS --prune --backup $(jq -e .sequence during.json); k get widgets.$NS.example app stuck",
+        ],
         ..CASE
     },
 ];

@@ -22,6 +22,8 @@ use crate::{Error, Result};
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of losses that a restore mentions. The newest ones take precedence.
 const LOSSES_MAX: usize = 5;
+/// The notice for a command that is not limited to the items of a loss.
+const REVERSAL: &str = "an earlier backup also brings back any selected items that were changed or removed on purpose since";
 
 /// An earlier backup with data that the chosen one lacks.
 #[derive(Debug, Clone, Serialize)]
@@ -142,6 +144,10 @@ async fn check(
             }
             let (command, advice) =
                 (narrowed.command(context.observer), narrowed.advice(context.observer));
+            let advice = match narrowed.flags == backup.flags {
+                true => advice.map(|advice| format!("{REVERSAL}; {advice}")),
+                false => advice,
+            };
             checked.push(BackupBeforeLoss { backup, finding, command, advice });
         }
     }

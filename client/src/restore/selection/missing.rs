@@ -36,10 +36,8 @@ pub(crate) async fn warn_unmatched(
     for (pattern, glob) in choice.include.each().zip(choice.include.globs()) {
         let flag = format!("--include {glob}");
         let mut planned = plan.parts().flat_map(|part| part.planned());
-        let mut listed = opened.manifest().items.iter().map(|item| &item.key.path);
         if unmet.contains(&flag)
-            && (planned.any(|item| !item.is_companion && pattern.matches(item.path))
-                || listed.any(|path| pattern.matches(path) && choice.exclude.matches(path)))
+            && planned.any(|item| !item.is_companion && pattern.matches(item.path))
         {
             unmet.retain(|other| *other != flag);
         }

@@ -12,7 +12,7 @@ use proto_types::{Code, count};
 use super::before_deletion;
 use super::intact_backup::{self, BackupSearch, SearchStart, flags};
 use crate::Error;
-use crate::backup::items::targets::defined_namespace;
+use crate::backup::items::targets::{defined_namespace, object_name};
 use crate::restore::{RestoreContext, RestoreMode};
 
 /// The number of terminating namespaces and CRDs for which an error names an earlier backup.
@@ -47,10 +47,21 @@ pub(crate) async fn error(
     );
     let survey = intact_backup::survey(request, opened).await.unwrap_or_default();
     let group = |item: &TerminatingItem| {
-        let namespace = defined_namespace(&opened.manifest().items[item.index]);
-        item.group_pattern.clone().or(namespace.map(|name| format!("/*/*/{name}/*")))
+        let listed = &opened.manifest().items[item.index];
+        let namespace = defined_namespace(listed).or_else(|| object_name(listed)?.namespace);
+        // A namespace consists of its objects and the Namespace itself.
+        let whole =
+            namespace.map(|name| (format!("/*/*/{name}/*"), format!("core/Namespace/{name}")));
+        match (whole, item.group_pattern.clone()) {
+            (Some((objects, own)), group)
+                if group.as_ref() == Some(&objects) || listed.key.path == own.as_bytes() =>
+            {
+                Some(BTreeSet::from([objects, own]))
+            }
+            (_, group) => group.map(|pattern| BTreeSet::from([pattern])),
+        }
     };
-    let groups: BTreeSet<String> = survey.terminating.iter().filter_map(group).collect();
+    let groups: BTreeSet<_> = survey.terminating.iter().filter_map(group).collect();
     if !is_everything && !groups.is_empty() {
         message += ". A terminating namespace or CRD may be complete only in an earlier backup";
     }
@@ -76,14 +87,14 @@ pub(crate) async fn error(
     }
     // This backup lacks the objects that a namespace or a CRD had already lost. Each of those goes
     // back to before its own deletion, and nothing else does.
-    for pattern in groups.into_iter().take(GROUPS_MAX) {
-        let Ok(scope) = Patterns::new(std::slice::from_ref(&pattern)) else { continue };
+    for group in groups.into_iter().take(GROUPS_MAX) {
+        let Ok(scope) = Patterns::new(&Vec::from_iter(&group)) else { continue };
         let search = BackupSearch { scope: Some(&scope), ..BackupSearch::of(context) };
         let start = SearchStart::Listed(info.sequence.get());
         if let Ok(Some(mut earlier)) = intact_backup::find(search, opened, start).await
             && earlier.is_intact()
         {
-            earlier.flags += &flags("--include", &[pattern].into());
+            earlier.flags += &flags("--include", &group);
             error = earlier.add_to(error, context.observer);
         }
     }

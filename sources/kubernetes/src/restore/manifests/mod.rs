@@ -136,8 +136,11 @@ pub async fn to_manifests(
             return Err(RestoreError::NothingMatches);
         }
         let source = format!("nothing was written; {}", warnings.join("; ")).into();
-        let error = RestoreError::Target { code: Code::InvalidArgument, remedy: None, source };
-        return Err(if omitted_secrets > 0 {
+        // An earlier backup may have the selection intact.
+        let is_terminating = summary(TERMINATING_OMITTED).is_some();
+        let code = if is_terminating { Code::NothingMatches } else { Code::InvalidArgument };
+        let error = RestoreError::Target { code, remedy: None, source };
+        return Err(if omitted_secrets > 0 && !is_terminating {
             error.because(FailureReason::SecretsOmitted)
         } else {
             error

@@ -96,9 +96,10 @@ impl<'a> NamespaceMapper<'a> {
                 || name.kind.is("", "Namespace") && name.name == *from
         };
         // Cluster-scoped objects may be selected alone, to map the namespaces that they refer to.
-        let are_in_none = objects.iter().all(|o| o.name.namespace.is_none() && !o.is_copy());
+        // An unused mapping is also harmless if every object in a namespace is a copy.
+        let is_harmless = objects.iter().all(|o| o.name.namespace.is_none() || o.is_copy());
         let items = || backup.manifest().items.iter();
-        let is_moved = |from: &&String| match are_in_none {
+        let is_moved = |from: &&String| match is_harmless {
             true => {
                 items().any(|i| ObjectName::parse(&i.key.path).is_some_and(|n| is_in(&n, from)))
             }

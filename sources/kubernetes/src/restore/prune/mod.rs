@@ -68,7 +68,7 @@ pub(super) async fn plan_extras(
         warnings: Vec::new(),
     };
     search.list(prunes).await;
-    search.keep_terminating_namespaces(backup, options);
+    search.keep_partly_deleted(backup, options);
     let objects = if prunes { search.read_prunable().await } else { BTreeMap::new() };
     let ExtraSearch { graph, mut verdicts, warnings, .. } = search;
     plan.warnings.extend(warnings);
@@ -330,8 +330,8 @@ impl ExtraSearch<'_> {
         }
     }
 
-    /// Keeps the objects of namespaces that were partly deleted at the time of the backup.
-    fn keep_terminating_namespaces(&mut self, backup: &OpenedBackup, options: &KubeOptions) {
+    /// Keeps the objects of namespaces and kinds that were partly deleted at the time of the backup.
+    fn keep_partly_deleted(&mut self, backup: &OpenedBackup, options: &KubeOptions) {
         let plan = self.plan;
         let is_ending = |object: &&PlannedObject| {
             object.left_out == Some(OmissionReason::Ending)
@@ -340,11 +340,16 @@ impl ExtraSearch<'_> {
         let planned = plan.objects.iter().filter(is_ending).filter_map(|it| namespace_of(&it.name));
         // A selection of kinds or paths may leave the Namespace itself out of the plan.
         let marked = backup.manifest().items.iter().filter(|item| terminating::is_marked(item));
-        let marked = marked
-            .filter_map(|item| ObjectName::parse(&item.key.path))
-            .filter(|name| name.kind.is("", "Namespace"))
-            .map(|name| decide::mapped(&name, &options.namespaces).name);
-        let ending: HashSet<String> = planned.cloned().chain(marked).collect();
+        let marked: Vec<_> = marked.filter_map(|item| ObjectName::parse(&item.key.path)).collect();
+        let namespaces = marked.iter().filter(|name| name.kind.is("", "Namespace"));
+        let namespaces = namespaces.map(|name| decide::mapped(name, &options.namespaces).name);
+        let ending: HashSet<String> = planned.cloned().chain(namespaces).collect();
+        let crds: HashSet<&String> =
+            marked.iter().filter(|it| it.kind.is_crd()).map(|it| &it.name).collect();
+        self.verdicts.keep(|name| {
+            let is_ending = crds.contains(&plan.kinds.get(&name.kind)?.resource());
+            is_ending.then(|| "the backup was taken while its CRD was being deleted".to_owned())
+        });
         let reason = "the backup was taken while objects in its namespace were being deleted";
         self.verdicts
             .keep(|name| ending.contains(name.namespace.as_ref()?).then(|| reason.to_owned()));
