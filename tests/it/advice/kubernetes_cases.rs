@@ -245,6 +245,26 @@ pub(super) const DELETIONS: &[Case] = &[
         ..CASE
     },
     Case {
+        name: "a namespace was being deleted after an object got stuck and another one changed",
+        before: TEAMS,
+        accident: r#"within a k delete secret stuck --wait=false; backup; within a edit app new; backup; cp backup.json stuck.json
+            kubectl delete namespace $NS-a --wait=false; backup
+            within a merge '{metadata: {finalizers: null}}' secret stuck; await lacks namespace $NS-a"#,
+        command: "restore -n $NS,$NS-a",
+        reasons: &[WasTerminating],
+        mentions: &["lacks later changes. To keep them, restore from"],
+        meanwhile: r#"edit other new; backup; edit other old
+            restore -n $NS,$NS-a --at before-deletion --dry-run 2>&1 | grep "the selection in namespace $NS from""#,
+        alternatives: 3,
+        finally: &[
+            "",
+            "",
+            // The stuck object exists again, and still suspends pruning.
+            r#"NS=$NS-a; make "$(map newer)"; restore -n $NS --on-conflict skip --prune --backup $(jq -e .sequence stuck.json); value newer"#,
+        ],
+        ..CASE
+    },
+    Case {
         name: "a CRD is being deleted",
         before: WIDGETS,
         accident: "k delete crd widgets.$NS.example --wait=false; await lacks widgets.$NS.example app; await rejects \"$(widget app)\"",

@@ -225,12 +225,12 @@ impl DeletionSearch {
         ))
     }
 
-    /// Names the parts of the selection that changed between the backup `chosen` and their own deletion.
+    /// Names the parts of the selection that changed after the backup `chosen`, other than by their deletion.
     fn later_changes(&self, chosen: u64) -> Option<String> {
         let backups = &self.history.backups;
         let at = backups.iter().position(|it| it.sequence.get() == chosen);
         let changed = self.history.states.iter().enumerate().filter_map(|(part, states)| {
-            let TimelineChoice::Deleted { index, .. } =
+            let (TimelineChoice::Deleted { index, .. } | TimelineChoice::NotDeleted { index, .. }) =
                 last_good_backup(std::slice::from_ref(states), false)
             else {
                 return None;
@@ -241,12 +241,7 @@ impl DeletionSearch {
             (!is_same).then(|| format!("{} from {}", self.history.label(part), backups[index].id()))
         });
         let changed = Vec::from_iter(changed).join(", and ");
-        (!changed.is_empty()).then(|| {
-            format!(
-                "some items changed between the first deletion and their own. To keep those changes, \
-                 restore {changed} instead"
-            )
-        })
+        (!changed.is_empty()).then(|| intact_backup::later_changes(&changed))
     }
 
     /// Returns [`BackupBeforeDeletion::alternatives`].

@@ -91,6 +91,8 @@ pub(crate) struct Recommendation {
     pub(crate) committed: String,
     /// The number of selected items.
     pub(crate) items: usize,
+    /// How many of them were being deleted.
+    terminating: usize,
     /// The path of one of them.
     pub(crate) example: String,
     /// The flags that the restore needs in addition, each with a leading space.
@@ -166,6 +168,13 @@ impl Recommendation {
     }
 }
 
+/// Returns the warning that a backup lacks the changes that restoring `instead` would keep.
+pub(crate) fn later_changes(instead: &str) -> String {
+    format!(
+        "the backup before the deletion lacks later changes. To keep them, restore {instead} instead"
+    )
+}
+
 /// The backup at which a search starts.
 #[derive(Clone, Copy)]
 pub(crate) enum SearchStart {
@@ -186,6 +195,7 @@ pub(crate) async fn find(
     let mut backups = search.session.repository()?.backups(&chosen.info().cluster_name).await?;
     backups.retain(|backup| backup.sequence <= newest && backup.absent_bundles == 0);
     let (mut fullest, mut deleted, mut opened) = (None::<Recommendation>, None::<LogTime>, 0);
+    let mut caveat = None;
     for (index, backup) in backups.iter().enumerate() {
         // Of the backups that were taken during the deletion, only the first is of interest.
         let is_during = |earlier: &v1::Point| {
@@ -205,9 +215,13 @@ pub(crate) async fn find(
             Err(_) => continue,
         };
         match found.state {
-            SelectionState::Intact { .. } => return Ok(Some(found)),
+            SelectionState::Intact { .. } => return Ok(Some(Recommendation { caveat, ..found })),
             SelectionState::Terminating { since } => {
                 deleted = Some(since);
+                // The deletion of the whole scope had not begun, only that of some items.
+                if search.scope.is_some() && found.terminating < found.items {
+                    caveat.get_or_insert_with(|| later_changes(&format!("from {}", found.id)));
+                }
                 if fullest.as_ref().is_none_or(|other| found.items > other.items) {
                     fullest = Some(found);
                 }
@@ -269,6 +283,7 @@ async fn describe(
         id: backup,
         committed: datetime::local(info.committed_ms, search.session.time_zone()),
         items: survey.selected.len(),
+        terminating: survey.terminating.len(),
         example: survey.selected.first().map(|index| path_of(&items[*index])).unwrap_or_default(),
         flags: more,
         caveat: None,

@@ -47,7 +47,7 @@ pub(crate) async fn warn_unmatched(
     }
     let is_lacking = unmet.len() > choice.unused_excludes(opened.manifest()).len();
     if is_lacking && opened.store().offered_as() == RecencyClaim::Newest {
-        observer.note("if these items were deleted, restore them with --at before-deletion");
+        observer.note("if these items were deleted, select only them, and restore them with --at before-deletion");
     }
     Ok(unmet)
 }

@@ -335,7 +335,9 @@ impl ExtraSearch<'_> {
         let plan = self.plan;
         let is_ending = |object: &&PlannedObject| {
             object.left_out == Some(OmissionReason::Ending)
-                || object.backup.was_terminating && object.name.namespace.is_none()
+                || object.backup.was_terminating
+                    && (object.name.namespace.is_none()
+                        || object.action == RestoreAction::Unchanged)
         };
         let planned = plan.objects.iter().filter(is_ending).filter_map(|it| namespace_of(&it.name));
         // A selection of kinds or paths may leave the Namespace itself out of the plan.
