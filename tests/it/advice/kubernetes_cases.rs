@@ -156,6 +156,16 @@ pub(super) const CHOICES: &[Case] = &[
         ..CASE
     },
     Case {
+        name: "a deletion in two steps, with a change in between",
+        before: r#"make "$(map a)" "$(map b)" "$(map c)""#,
+        accident: "k delete configmap a; edit b new; backup; k delete configmap b c other; backup",
+        command: "restore -n $NS --kind configmap -l case=$NS",
+        mentions: &["has 1 more selected item that had been removed just before"],
+        alternatives: 1,
+        finally: &["[ $(value b) = new ]"],
+        ..CASE
+    },
+    Case {
         name: "an object that the newest backup lacks",
         accident: "k delete configmap other; backup",
         command: "restore configmap/other -n $NS",

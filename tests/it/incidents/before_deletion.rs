@@ -46,6 +46,8 @@ async fn incident_namespace_restored_from_before_deletion() {
     }
     site.run(&command).await;
     assert_eq!(site.run(CONTENTS).await, before);
+    // The first deletion counts as undone only once a backup has the restored contents.
+    site.back_up().await;
 
     // The second time, the user accepts the offer, and gets the edit from in between.
     site.run("kubectl patch -n shop configmap/web -p '{\"data\": {\"added\": \"later\"}}'").await;

@@ -1,6 +1,8 @@
 //! Finds the backup from before the deletion of a restore's selection. `--at before-deletion` and
 //! the errors that recommend another backup use this one search.
 
+use std::cmp::Reverse;
+
 use backup::OpenedBackup;
 use backup::history::HistoryReader;
 use backup::store::{BackupInfo, BackupSelector, RecencyClaim};
@@ -26,6 +28,8 @@ use crate::{Error, Result, Session};
 const FIRST_BATCH: usize = 16;
 /// The number of earlier deletions that a result names.
 const EARLIER_MAX: usize = 8;
+/// A removal this long before a deletion may be its first step, such as `helm uninstall`.
+const RECENT_MILLIS: u64 = 10 * 60_000;
 
 /// The result of [`before_deletion`].
 #[derive(Debug, Clone)]
@@ -204,7 +208,10 @@ async fn search(search: BackupSearch<'_>, opened: &OpenedBackup) -> Result<Delet
         let start = SearchStart::Listed(found.history.backups[index].sequence.get());
         let mut backup = intact_backup::find(search, opened, start).await?;
         if let Some(backup) = &mut backup {
-            backup.caveat = found.later_changes(backup.sequence);
+            let caveats =
+                [found.later_changes(backup.sequence), found.recent_removals(backup.sequence)];
+            backup.caveat =
+                caveats.into_iter().flatten().reduce(|one, other| format!("{one}; {other}"));
         }
         found.backup = backup;
     }
@@ -242,6 +249,29 @@ impl DeletionSearch {
         });
         let changed = Vec::from_iter(changed).join(", and ");
         (!changed.is_empty()).then(|| intact_backup::later_changes(&changed))
+    }
+
+    /// Names the backup with the items that were removed just before the deletion, if `chosen` lacks any.
+    fn recent_removals(&self, chosen: u64) -> Option<String> {
+        let TimelineChoice::Deleted { part, deletion, .. } = self.choice else { return None };
+        let (backups, states) = (&self.history.backups, &self.history.states[part]);
+        let at = backups.iter().position(|it| it.sequence.get() == chosen)?;
+        let is_recent = |index: &usize| {
+            states[deletion.after].taken.millis_since(states[index - 1].taken) <= RECENT_MILLIS
+        };
+        let lacked = |index: usize| {
+            let names = states[index].contents.items.keys();
+            names.filter(|name| !states[at].contents.items.contains_key(name)).count()
+        };
+        let recent =
+            (at + 1..states.len()).take_while(is_recent).map(|index| (lacked(index), index));
+        let (number, index) = recent.filter(|it| it.0 > 0).min_by_key(|it| Reverse(it.0))?;
+        Some(format!(
+            "{} has {} that had been removed just before the deletion. To include such items, restore \
+             from that backup instead",
+            backups[index].id(),
+            count(number as u64, "more selected item")
+        ))
     }
 
     /// Returns [`BackupBeforeDeletion::alternatives`].

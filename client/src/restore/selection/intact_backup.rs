@@ -97,7 +97,7 @@ pub(crate) struct Recommendation {
     pub(crate) example: String,
     /// The flags that the restore needs in addition, each with a leading space.
     pub(crate) flags: String,
-    /// A warning about the later changes to the selection that this backup lacks.
+    /// A warning about the changes or the items of the selection that this backup lacks.
     pub(crate) caveat: Option<String>,
     /// Whether the command replaces existing items.
     overwrites: bool,
