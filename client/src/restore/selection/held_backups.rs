@@ -23,7 +23,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of losses that a restore mentions. The newest ones take precedence.
 const LOSSES_MAX: usize = 5;
 /// The notice for a command that is not limited to the items of a loss.
-const REVERSAL: &str = "an earlier backup also brings back any selected items that were changed or removed on purpose since";
+const REVERSAL: &str = "an earlier backup also restores any selected items that were changed or removed on purpose since";
 
 /// An earlier backup with data that the chosen one lacks.
 #[derive(Debug, Clone, Serialize)]
