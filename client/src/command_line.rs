@@ -68,6 +68,14 @@ impl CommandLine {
             }
             RequestChange::IntoCluster(name) => line.with(&["--into-cluster", name]),
             RequestChange::AllowDataLoss => line.with_switch("--allow-data-loss"),
+            RequestChange::ReattachVolumes { overwrites, .. } => {
+                let overwriting =
+                    line.changed(&RequestChange::OnConflict(ConflictPolicy::Overwrite));
+                overwriting
+                    .filter(|_| *overwrites)
+                    .unwrap_or(line)
+                    .with_switch("--reattach-volumes")
+            }
             RequestChange::IncludeSecrets => line.with_switch("--include-secrets"),
             RequestChange::OldFleetIsOff => line.with_switch("--old-fleet-is-off"),
             RequestChange::Partial => line.with_switch("--partial"),

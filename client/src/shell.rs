@@ -42,6 +42,9 @@ pub fn without_default_policy(args: &[String]) -> Vec<String> {
 
 /// Removes the flags with which the user accepted deletions, which another backup would extend.
 pub fn without_deletions(mut args: Vec<String>) -> Vec<String> {
-    args.retain(|arg| !["--prune", "--yes", "-y", "--allow-data-loss"].contains(&arg.as_str()));
+    args.retain(|arg| {
+        !["--prune", "--yes", "-y", "--allow-data-loss", "--reattach-volumes"]
+            .contains(&arg.as_str())
+    });
     args
 }

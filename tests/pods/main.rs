@@ -1,6 +1,6 @@
 //! Installs the Helm charts in a real Kubernetes cluster, and uses them as an administrator would.
 //!
-//! Only `start_page` and `teams` run by default. "Helm charts" in docs/proof.md explains how to run the rest.
+//! Only `start_page`, `teams` and `volumes` run by default. "Helm charts" in docs/proof.md explains how to run the rest.
 
 mod agent;
 mod bucket;
@@ -15,4 +15,5 @@ mod start_page;
 mod teams;
 mod upgrade;
 mod values;
+mod volumes;
 mod workloads;

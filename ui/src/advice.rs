@@ -37,6 +37,7 @@ impl AdviceReader for PageUser {
             (_, RequestChange::Only(patterns)) => {
                 format!("include the paths `{}`", patterns.join("`, `"))
             }
+            (_, RequestChange::ReattachVolumes { .. }) => "reattach the volumes".to_owned(),
             (_, RequestChange::AllowDataLoss) => "allow the data loss".to_owned(),
             (_, RequestChange::IntoCluster(_)) => {
                 "\"Allow a target other than the one that was backed up\"".to_owned()

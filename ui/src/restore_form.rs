@@ -40,8 +40,9 @@ const FLAG_FIELDS: [&str; 15] = [
     "on-conflict",
 ];
 /// The checkboxes that are passed as the flag of the same name.
-const SWITCH_FIELDS: [&str; 7] = [
+const SWITCH_FIELDS: [&str; 8] = [
     "prune",
+    "reattach-volumes",
     "allow-data-loss",
     "include-secrets",
     "allow-pod-restart",

@@ -22,6 +22,11 @@ pub enum RequestChange {
     Compare,
     OnConflict(ConflictPolicy),
     AllowDataLoss,
+    /// Replace these PVCs to bind them to their backed-up volumes, and possibly overwrite conflicts.
+    ReattachVolumes {
+        claims: Vec<String>,
+        overwrites: bool,
+    },
     /// Adapt the rejected objects.
     Transform,
     /// Leave out the failed items.
@@ -114,6 +119,8 @@ pub struct Advice {
     failures: BTreeMap<Failure, Vec<String>>,
     /// Set if there are other items, and the failed ones can be left out.
     rest: Option<Omission>,
+    /// The steps that precede every remedy.
+    precautions: Vec<String>,
 }
 
 impl<F: Into<Failure>> From<F> for Advice {
@@ -134,7 +141,18 @@ impl Advice {
         for (path, failure) in items {
             failures.entry(failure.clone()).or_default().push(path.to_owned());
         }
-        Self { operation, rest: rest.filter(|_| !failures.is_empty()), failures }
+        Self {
+            operation,
+            rest: rest.filter(|_| !failures.is_empty()),
+            failures,
+            precautions: Vec::new(),
+        }
+    }
+
+    /// Puts steps before every remedy.
+    #[must_use]
+    pub fn after(self, precautions: Vec<String>) -> Self {
+        Self { precautions, ..self }
     }
 
     /// Returns the distinct reasons.
@@ -147,7 +165,7 @@ impl Advice {
     /// Returns the remedies as sentences, each on a new line.
     pub fn render(&self, reader: &dyn AdviceReader) -> String {
         let remedies = self.remedies(reader);
-        let mut lines = Vec::new();
+        let mut lines: Vec<String> = self.precautions.iter().map(|it| plain(it)).collect();
         for (index, remedy) in remedies.iter().enumerate() {
             let items = match &remedy.items[..] {
                 [] => "the items".to_owned(),
@@ -219,7 +237,10 @@ impl Advice {
                 _ => remedy.follow_up(),
             };
             let Some(change) = change.filter(|it| **it != RequestChange::Compare) else { continue };
-            let overwrites = matches!(change, RequestChange::OnConflict(policy) if *policy != ConflictPolicy::Skip);
+            let overwrites = match change {
+                RequestChange::OnConflict(policy) => *policy != ConflictPolicy::Skip,
+                change => matches!(change, RequestChange::ReattachVolumes { overwrites: true, .. }),
+            };
             if reader.allows_data_loss() && (overwrites || has(FailureReason::DeletionPostponed)) {
                 remedy.losses.insert(0, DATA_LOSS);
             }
@@ -285,6 +306,23 @@ impl Advice {
             Reason::DataLoss => {
                 vec![(Some(DATA_LOSS), run(&format!("{verb} {{}} anyway"), Change::AllowDataLoss))]
             }
+            Reason::VolumeDetached => {
+                let overwrites = self.failures.keys().any(|it| it.reason == Reason::Conflict);
+                let (loss, others) = match overwrites {
+                    true => (
+                        "the PVCs and their pods will be replaced, and the other items saved and overwritten, but every volume is kept",
+                        " and restore everything",
+                    ),
+                    false => {
+                        ("the PVCs and their pods will be replaced, but every volume is kept", "")
+                    }
+                };
+                let change = Change::ReattachVolumes { claims: items.to_vec(), overwrites };
+                vec![(
+                    Some(loss),
+                    run(&format!("reattach the earlier volume of {{}}{others}"), change),
+                )]
+            }
             Reason::Conflict => vec![
                 (None, run("see the differences", Change::Compare)),
                 (
@@ -301,10 +339,15 @@ impl Advice {
             )],
             Reason::Terminating => vec![(
                 Some(
-                    "finishing a deletion can permanently erase data: a volume, unless you first set \
-                     its reclaim policy to Retain, and anything that a finalizer manages",
+                    "finishing a deletion permanently erases any volume that is not set to Retain, and \
+                     may delete whatever a finalizer manages, such as a cloud database",
                 ),
-                wait("the deletion has finished. If a finalizer blocks it, repair its controller"),
+                match failure.step {
+                    Some(_) => step("", Some(Change::None)),
+                    None => wait(
+                        "the deletion has finished. If a finalizer blocks it, repair its controller",
+                    ),
+                },
             )],
             Reason::Changed => vec![(None, wait("no other client is making changes"))],
             Reason::Unavailable if failure.step.is_some() => fix(""),

@@ -37,6 +37,8 @@ reasons! {
     IncompleteCatalog = "incomplete-catalog";
     /// The target would delete a volume, or fields of other objects, in response to the write.
     DataLoss = "data-loss";
+    /// A PVC is terminating or uses another volume, and its volume in the backup may still exist.
+    VolumeDetached = "volume-detached";
     /// The target has another version of the item.
     Conflict = "conflict";
     /// The item differs in a field that cannot be updated.

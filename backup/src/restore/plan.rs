@@ -100,6 +100,11 @@ pub struct PlannedItemView<'a> {
 }
 
 impl PlannedItemView<'_> {
+    /// Returns whether this is a PVC that gets its backed-up volume only if it is replaced.
+    pub fn is_detached(&self) -> bool {
+        self.cause == Some(super::FailureReason::VolumeDetached.as_str())
+    }
+
     /// Returns whether this is a conflict that overwriting does not resolve.
     pub fn is_data_loss_conflict(&self) -> bool {
         self.action == RestoreAction::Conflict && self.cause == Some(DATA_LOSS)

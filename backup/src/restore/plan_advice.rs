@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     Advice, Failure, FailureReason, Omission, Operation, PlannedItemView, RestoreAction,
-    RestoreOutcome, RestorePlan, TargetRestore,
+    RestoreOutcome, RestorePlan, RestoreVerdict, TargetRestore,
 };
 use crate::patterns::escaped;
 
@@ -18,10 +18,13 @@ impl RestorePlan<'_> {
     /// Returns the advice for the conflicts that prevent this restore from starting.
     pub fn conflict_advice(&self) -> Advice {
         let conflicts = |part: &dyn TargetRestore| -> FailedItems {
-            let items = part.planned().filter(|item| item.action == RestoreAction::Conflict);
+            let items = part
+                .planned()
+                .filter(|it| it.action == RestoreAction::Conflict || it.is_detached());
             let failure =
                 |item: &PlannedItemView<'_>| match (item.is_data_loss_conflict(), item.is_fixed) {
                     (true, _) => FailureReason::DataLoss.into(),
+                    _ if item.is_detached() => FailureReason::VolumeDetached.into(),
                     (false, true) => FailureReason::Blocked.with_step(super::error::MOVE_AWAY),
                     (false, false) => FailureReason::Conflict.into(),
                 };
@@ -32,14 +35,19 @@ impl RestorePlan<'_> {
                 .chain(items)
                 .collect()
         };
-        self.advice(&Vec::from_iter(self.parts().map(conflicts)))
+        self.advice(&Vec::from_iter(self.parts().map(conflicts)), true)
     }
 
-    /// `failed` has one entry for each part.
-    fn advice(&self, failed: &[FailedItems]) -> Advice {
+    /// See [`TargetRestore::precaution`].
+    pub fn precautions(&self) -> Vec<String> {
+        self.parts().filter_map(|part| part.precaution()).collect()
+    }
+
+    /// `failed` has one entry for each part. Without `fails`, those items are only skipped.
+    fn advice(&self, failed: &[FailedItems], fails: bool) -> Advice {
         let items = failed.iter().flatten().map(|(path, failure)| (path.as_str(), failure));
-        let rest = failed.iter().any(|it| !it.is_empty()).then(|| self.rest(failed));
-        Advice::of_items(Operation::Restore, items, rest.flatten())
+        let rest = (fails && failed.iter().any(|it| !it.is_empty())).then(|| self.rest(failed));
+        Advice::of_items(Operation::Restore, items, rest.flatten()).after(self.precautions())
     }
 
     /// Selects the items that have not failed. Returns `None` if there are none, or if a failed item
@@ -72,13 +80,20 @@ impl RestorePlan<'_> {
 impl RestoreOutcome<'_> {
     /// Returns the advice for the items that failed, or that a preview expects to fail.
     pub fn advice(&self) -> Advice {
+        if self.plan.conflicts() > 0
+            && self.plan.parts().any(|part| part.planned().any(|it| it.is_detached()))
+        {
+            return self.plan.conflict_advice();
+        }
         let failed =
             self.plan.validated_parts().zip(&self.outputs).map(|((_, checked), output)| {
                 let items =
                     output.report.iter().chain(&checked.report).take(1).flat_map(|it| &it.items);
                 items.filter_map(|item| Some((item.path.clone(), item.failure.clone()?))).collect()
             });
-        self.plan.advice(&Vec::from_iter(failed))
+        let fails = !matches!(self.verdict, RestoreVerdict::Restored | RestoreVerdict::Previewed)
+            || self.plan.predicted_failures() > 0;
+        self.plan.advice(&Vec::from_iter(failed), fails)
     }
 }
 

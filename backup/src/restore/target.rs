@@ -133,6 +133,11 @@ pub trait TargetRestore {
     fn warnings(&self) -> Vec<String> {
         Vec::new()
     }
+    /// Returns the step that the user must take at once to prevent a loss, unless the restore has
+    /// taken it. It precedes the output of a run that changes nothing.
+    fn precaution(&self) -> Option<String> {
+        None
+    }
     /// Returns the rules that adapted the plan, one line each.
     fn applied_rules(&self) -> Vec<String> {
         Vec::new()

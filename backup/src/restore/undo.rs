@@ -126,7 +126,8 @@ impl TargetUndo for RestoreUndo<'_> {
         let reports = self.plan.validated_parts().flat_map(|(_, checked)| &checked.report);
         let missing =
             reports.flat_map(|it| &it.missing_data).map(|it| format!("expected result: {it}"));
-        self.plan.parts().flat_map(|part| part.warnings()).chain(missing).collect()
+        let warnings = self.plan.parts().flat_map(|part| part.warnings()).chain(missing);
+        self.plan.precautions().into_iter().chain(warnings).collect()
     }
 
     fn apply<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, UndoOutcome> {

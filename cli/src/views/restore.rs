@@ -90,7 +90,10 @@ pub(crate) fn plan_lines(
     text += &list_lines(lines, all);
     text += &totals_line(&PlanTotals::of(part.planned()), deletions);
     if !kept.is_empty() {
-        text += &format!("  keeps {} that the backup lacks:\n", count(kept.len() as u64, "item"));
+        text += &format!(
+            "  the restore itself keeps {} that the backup lacks:\n",
+            count(kept.len() as u64, "item")
+        );
         text += &list_lines(kept, all);
     }
     text.extend(part.applied_rules().iter().map(|rule| format!("  rule: {}\n", plain(rule))));
@@ -231,7 +234,7 @@ pub(crate) fn end_lines(
             if kept > 0 {
                 let kept = count(kept, "item");
                 text.push_str(&format!(
-                    "the target still has {kept} that the backup lacks; see the plan\n"
+                    "the restore itself kept {kept} that the backup lacks; see the plan\n"
                 ));
             }
         }
@@ -255,6 +258,14 @@ fn preview_lines(plan: &RestorePlan<'_>) -> String {
         let items = count(plan.predicted_failures(), "item");
         text +=
             &format!("the restore would fail for {items}, marked FAILED or REFUSED in the plan\n");
+    }
+    // A PVC that lacks its volume has its own advice, which covers the other conflicts too.
+    if plan.conflicts() > 0 && plan.parts().any(|part| part.planned().any(|it| it.is_detached())) {
+        return text
+            + &format!(
+                "the restore would fail because of {}\n",
+                count(plan.conflicts(), "conflict")
+            );
     }
     text + &conflict_lines("restore", plan.conflicts(), plan.data_loss_conflicts().len() as u64)
 }

@@ -51,6 +51,7 @@ pub struct RestoreReport {
     /// backup. The restore then fails.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub terminating: Vec<String>,
+
     /// Flags that match nothing in the backup.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unmet: Vec<String>,
@@ -94,6 +95,7 @@ impl RestoreReport {
             newest_proved: caveats.complete.as_ref().and_then(EarlierCompleteBackup::backup),
             held_backups: context.before_loss.iter().map(BackupBeforeLoss::view).collect(),
             terminating: terminating::skipped(plan),
+
             unmet: caveats.unmet,
             dangling: caveats.dangling,
             agent,

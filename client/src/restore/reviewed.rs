@@ -54,6 +54,8 @@ pub struct TargetSummary {
     pub totals: PlanTotals,
     /// The number of conflicts that only `--allow-data-loss` resolves.
     pub data_loss_conflicts: u64,
+    /// The number of PVCs that get their backed-up volume only with `--reattach-volumes`.
+    pub detached_claims: u64,
     /// The items that differ from the backup, with secret values hidden. Only a preview has them.
     pub differences: Vec<ItemDifference>,
     /// Set if a restore ran to its end.
@@ -196,6 +198,7 @@ impl RestoreObserver for SummaryRecorder<'_> {
                 totals: PlanTotals::of(part.planned()),
                 data_loss_conflicts: part.planned().filter(|it| it.is_data_loss_conflict()).count()
                     as u64,
+                detached_claims: part.planned().filter(|it| it.is_detached()).count() as u64,
                 differences: Vec::new(),
                 report: None,
                 validation: validation.clone(),
@@ -211,7 +214,8 @@ impl RestoreObserver for SummaryRecorder<'_> {
         let incomplete = incomplete_sources(backup).into_iter().map(|it| {
             format!("source {} has the status {}: {}", it.source, status_word(&it.state), it.reason)
         });
-        let warnings = incomplete.chain(notes.iter().cloned());
+        let precautions = plan.precautions().into_iter().filter(|_| self.preview.is_none());
+        let warnings = precautions.chain(incomplete).chain(notes.iter().cloned());
         let warnings = warnings.chain(plan.parts().flat_map(|part| part.warnings())).collect();
         let mut summary = self.summary.borrow_mut();
         (summary.warnings, summary.targets, summary.trust) =

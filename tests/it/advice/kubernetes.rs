@@ -20,6 +20,11 @@ map() { echo "{apiVersion: v1, kind: ConfigMap, metadata: {name: $1}, data: {val
 secret() { echo "{apiVersion: v1, kind: Secret, metadata: {name: $1 ${2-}}}"; }
 pod() { echo "{apiVersion: v1, kind: Pod, metadata: {name: $1}, spec: {containers: [{name: c, image: c}] ${2-}}}"; }
 claim() { echo "{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: $1}, spec: {accessModes: [${2-ReadWriteOnce}], resources: {requests: {storage: 1Gi}}}}"; }
+bound() {
+    make "{apiVersion: v1, kind: PersistentVolume, metadata: {name: $NS-$1}, spec: {accessModes: [ReadWriteOnce], capacity: {storage: 1Gi},
+        hostPath: {path: /nowhere}, claimRef: {namespace: $NS, name: data}}}" "$(claim data)"
+    k wait pvc/data --for 'jsonpath={.status.phase}=Bound' >/dev/null
+}
 workload() { echo "{apiVersion: apps/v1, kind: $1, metadata: {name: $2}, spec: {selector: {matchLabels: {app: $2}}, template: {metadata: {labels: {app: $2}}, spec: {containers: [{name: c, image: c}]}} ${3-}}}"; }
 edit() { k patch configmap $1 -p "{\"data\": {\"value\": \"$2\"}}" >/dev/null; }
 value() { k get configmap $1 -o 'jsonpath={.data.value}'; }
@@ -37,7 +42,7 @@ grant() { k create role $1 --verb '*' --resource $1; k create rolebinding $1 --r
 const INVENTORY: &str = "k get configmaps,secrets,pods,pvc,deployments,statefulsets -o 'jsonpath={range .items[*]}{.metadata.name} {.metadata.uid}{\"\\n\"}{end}'";
 
 /// Returns a terminal whose commands use the agent's backups, the server and the namespace.
-fn terminal(agent: &Agent, server: &KubeServer, namespace: &str) -> Terminal {
+pub(crate) fn terminal(agent: &Agent, server: &KubeServer, namespace: &str) -> Terminal {
     let kubectl = tests::servers::peers::program("kubectl").expect("kubectl is installed");
     let prelude = format!(
         "export KUBECONFIG={:?}; NS={namespace}; CLUSTER={}; FLAGS='{}'

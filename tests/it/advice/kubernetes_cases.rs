@@ -98,6 +98,21 @@ pub(super) const CHOICES: &[Case] = &[
         ..CASE
     },
     Case {
+        name: "a claim that was recreated with another volume, and a changed object",
+        before: "bound old",
+        accident: "k delete pvc data; bound new; edit other new",
+        reasons: &[VolumeDetached, Conflict],
+        mentions: &["--on-conflict overwrite --reattach-volumes"],
+        alternatives: 4,
+        finally: &[
+            "k get pvc data | grep $NS-old; [ $(value other) = old ]",
+            "k get pvc data | grep $NS-old",
+            "k get pvc data | grep $NS-old; [ $(value other) = old ]",
+            "k get pvc data | grep $NS-old; [ $(value other) = new ]",
+        ],
+        ..CASE
+    },
+    Case {
         name: "a scale-down that deletes a claim",
         before: DATABASE,
         accident: r#"k scale statefulset db --replicas 2; make "$(claim data-db-1)"; k delete configmap other"#,

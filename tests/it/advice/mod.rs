@@ -3,5 +3,5 @@
 mod coverage;
 pub(crate) mod driver;
 pub(crate) mod findings;
-mod kubernetes;
+pub(crate) mod kubernetes;
 mod kubernetes_cases;

@@ -535,3 +535,55 @@ async fn team_follows_advice_and_nothing_stays_paused() {
     assert_eq!(follow(&mut team, printed, 0).await, Ending::Success);
     assert_eq!(site.run("value shop app").await, "one");
 }
+
+#[tests::second_tier]
+async fn request_leaves_volumes_to_an_admin_and_gives_the_command() {
+    let Some(site) = Site::start("request_leaves_volumes_to_an_admin_and_gives_the_command").await
+    else {
+        return;
+    };
+    let bind = |volume: &str| {
+        format!(
+            "kubectl -n shop create -f - <<END
+---
+{{apiVersion: v1, kind: PersistentVolume, metadata: {{name: {volume}}}, spec: {{accessModes: [ReadWriteOnce], capacity: {{storage: 1Gi}},
+  persistentVolumeReclaimPolicy: Delete, csi: {{driver: example.com, volumeHandle: {volume}}}}}}}
+---
+{{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {{name: data, finalizers: [kubernetes.io/hold]}},
+  spec: {{accessModes: [ReadWriteOnce], resources: {{requests: {{storage: 1Gi}}}}}}}}
+END
+kubectl -n shop wait pvc/data --for 'jsonpath={{.status.phase}}=Bound'"
+        )
+    };
+    let release = "kubectl -n shop delete pvc data --wait=false; kubectl -n shop patch pvc data -p '{\"metadata\": {\"finalizers\": null}}'";
+    let backup = site.change(&format!("opt_in shop alice; {}", bind("old"))).await;
+    let command_in = |text: &Value| text.as_str().unwrap().split('`').nth(1).unwrap().to_owned();
+    let as_admin = async |command: String| {
+        let terminal = crate::advice::kubernetes::terminal(&site.agent, &site.server, "shop");
+        terminal.script(&format!("{command} $FLAGS; k wait pvc/data --for 'jsonpath={{.status.phase}}=Bound'; k get pvc data | grep old")).await
+    };
+    let state = "kubectl get pv -o 'jsonpath={..persistentVolumeReclaimPolicy} {..claimRef.uid}'";
+
+    site.change("kubectl -n shop delete pvc data --wait=false").await;
+    let before = site.run(state).await;
+    let status = site.request("shop", &overwrite(&backup, 1), "Partial").await;
+    assert_eq!(site.run(state).await, before);
+    let retain = command_in(&status["message"]);
+    assert!(retain.starts_with("kubectl patch pv old "), "{status:#}");
+
+    // The request creates the PVC, but cannot free its volume.
+    site.change(&format!("{retain}; {release}")).await;
+    let status = site.request("shop", &overwrite(&backup, 2), "Restored").await;
+    as_admin(command_in(&status["warnings"][0])).await;
+
+    site.change(&format!(
+        "{release}; {}",
+        bind("new").replace(", finalizers: [kubernetes.io/hold]", "")
+    ))
+    .await;
+    let before = site.run(state).await;
+    let status = site.request("shop", &overwrite(&backup, 3), "Partial").await;
+    assert_mentions(&status["message"], &["volume new", "backup, old"]);
+    assert_eq!(site.run(state).await, before);
+    as_admin(command_in(&status["message"])).await;
+}

@@ -202,7 +202,7 @@ pub(crate) async fn confirm(request: &PageRequest) -> Result<Reply> {
 /// Previews the same items with the option or the backup that a button of the preview sets.
 pub(crate) async fn change_options(request: &PageRequest) -> Result<Reply> {
     let mut choices = request.state.restores.get(&request.id)?.choices.clone();
-    for name in ["on-conflict", "include-secrets", "allow-data-loss"] {
+    for name in ["on-conflict", "include-secrets", "allow-data-loss", "reattach-volumes"] {
         if let Some(value) = request.form.text(name) {
             choices.form = choices.form.with(name, value);
         }

@@ -227,7 +227,7 @@ impl LossIncident {
         };
         let summary = self.summary(context);
         match (self.is_undone, self.is_routine) {
-            (true, _) => format!("the data is back after a loss: {summary}; {backups}"),
+            (true, _) => format!("the items exist again after a loss: {summary}; {backups}"),
             (_, true) => format!("{summary}; they were short-lived or temporary; {backups}"),
             _ if self.is_recreated => {
                 format!("{summary}; some were recreated with other content; {backups}")

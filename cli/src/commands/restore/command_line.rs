@@ -6,11 +6,12 @@ use client::restore::CommandLine;
 /// The flags that choose a backup. Each takes a value.
 const SELECTORS: [&str; 4] = ["--cluster", "--at", "--point", "--backup"];
 /// The flags without a value that can precede a positional argument.
-const SWITCHES: [&str; 8] = [
+const SWITCHES: [&str; 9] = [
     "--prune",
     "--yes",
     "-y",
     "--allow-data-loss",
+    "--reattach-volumes",
     "--dry-run",
     "--diff",
     "--shares",

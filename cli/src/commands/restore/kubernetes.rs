@@ -40,6 +40,10 @@ pub(crate) struct KubernetesArgs {
     /// Allow writes after which the cluster deletes volumes, or fields of custom resources
     #[arg(long)]
     allow_data_loss: bool,
+    /// Replace PVCs that are terminating or use another volume, and delete their pods, to return to
+    /// the volumes in the backup. Every volume is kept
+    #[arg(long, conflicts_with = "map_namespace")]
+    reattach_volumes: bool,
     /// Restore a namespace under another name (repeatable)
     #[arg(long, value_name = "FROM=TO")]
     map_namespace: Vec<String>,
@@ -127,6 +131,7 @@ impl KubernetesArgs {
             extras,
             is_automatic: false,
             allows_data_loss: self.allow_data_loss,
+            reattaches_volumes: self.reattach_volumes,
         })))
     }
 }

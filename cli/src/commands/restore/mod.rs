@@ -17,7 +17,9 @@ use std::cell::{Cell, OnceCell};
 use std::path::{Path, PathBuf};
 
 use ::backup::OpenedBackup;
-use ::backup::restore::{ConflictPolicy, RestoreMode, RestoreOutcome, RestorePlan};
+use ::backup::restore::{
+    Advice, ConflictPolicy, FailureReason, RestoreMode, RestoreOutcome, RestorePlan, RestoreVerdict,
+};
 use clap::{Args, FromArgMatches, ValueEnum};
 use client::connection::bucket_history::RUNBOOK;
 use client::datetime::BEFORE_DELETION;
@@ -266,6 +268,18 @@ fn request(arguments: &RestoreArgs, names: Vec<ObjectReference>) -> Result<Resto
     Ok(request)
 }
 
+/// The JSON output of `restore`.
+#[derive(serde::Serialize)]
+struct RestoreOutput<'a> {
+    #[serde(flatten)]
+    report: &'a RestoreReport,
+    /// Why items are expected to fail, or were skipped without their volume.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    reasons: Vec<&'static str>,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    remedy: String,
+}
+
 /// Prints the plan and the result, and renders advice for this command line.
 struct RestorePrinter<'a> {
     arguments: &'a RestoreArgs,
@@ -287,7 +301,13 @@ impl RestoreObserver for RestorePrinter<'_> {
         if self.context.screen.is_json() {
             return Ok(());
         }
-        let mut text = backup::describe_backup(backup, self.context);
+        // A restore that starts takes these steps itself.
+        let is_idle = self.arguments.dry_run || self.arguments.diff || plan.conflicts() > 0;
+        let precautions = plan.precautions().into_iter().filter(|_| is_idle);
+        let mut text: String = precautions
+            .map(|it| format!("warning: {}\n", ::backup::text::escape::plain(&it)))
+            .collect();
+        text += &backup::describe_backup(backup, self.context);
         text.extend(notes.iter().map(|note| format!("  {note}\n")));
         for (part, validation) in plan.validated_parts() {
             text += &plan_lines(part, validation, self.arguments.dry_run);
@@ -339,16 +359,19 @@ impl RestoreObserver for RestorePrinter<'_> {
                 .note("`strongroom undo` is not available for this restore: HOME is not set");
         }
         // A restore that fails has the advice in its error.
-        let advice = output.is_dry_run.then(|| outcome.advice().render(&self.command()));
+        let has_advice = output.is_dry_run || outcome.verdict == RestoreVerdict::Restored;
+        let advice = if has_advice { outcome.advice() } else { Advice::default() };
+        let reasons = advice.reasons().into_iter().map(FailureReason::as_str).collect();
+        let advised = RestoreOutput { report, reasons, remedy: advice.render(&self.command()) };
         let undo = report.undo.as_ref().map(|undo| {
             match outcome.plan.parts().any(|it| it.is_reversible()) {
                 true => undo.instruction() + "\n",
                 false => "this restore cannot be undone; see the warning in its plan\n".to_owned(),
             }
         });
-        self.context.screen.show(report, |report| {
+        self.context.screen.show(&advised, |RestoreOutput { report, remedy, .. }| {
             end_lines(&report.point, &outcome.plan, &outcome.outputs, output)
-                + &crate::error::help_lines(advice.as_deref().unwrap_or_default())
+                + &crate::error::help_lines(remedy)
                 + undo.as_deref().unwrap_or_default()
                 + &missing_data_lines(&outcome.plan, &outcome.outputs, output)
                 + &report.agent.as_ref().map(agent_lines).unwrap_or_default()

@@ -23,6 +23,7 @@ const TARGET_SPECIFIC_FLAGS: [(&[&str], &[&str]); 3] = [
         &[
             "prune",
             "allow_data_loss",
+            "reattach_volumes",
             "map_namespace",
             "map_storage_class",
             "map_image",

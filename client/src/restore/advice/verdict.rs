@@ -24,7 +24,7 @@ pub(crate) async fn check(
         RestoreVerdict::Restored | RestoreVerdict::Previewed => return Ok(()),
         RestoreVerdict::SkippedTerminating { is_everything } => {
             let paths = terminating::skipped(&outcome.plan);
-            terminating::error(context, opened, &paths, *is_everything).await
+            terminating::error(context, opened, (&paths, &outcome.plan), *is_everything).await
         }
         RestoreVerdict::AllSkipped { path, reason, .. } => {
             let (path, reason) = (plain(path), plain(reason));

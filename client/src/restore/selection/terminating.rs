@@ -5,7 +5,10 @@ use std::collections::BTreeSet;
 
 use backup::OpenedBackup;
 use backup::patterns::Patterns;
-use backup::restore::{Advice, FailureReason, Omission, Operation, RestorePlan, TerminatingItem};
+use backup::restore::{
+    Advice, FailureReason, Omission, Operation, PlanTotals, RestorePlan, TargetRestore,
+    TerminatingItem,
+};
 use backup::text::escape::plain;
 use proto_types::{Code, count};
 
@@ -28,7 +31,7 @@ pub(crate) fn skipped(plan: &RestorePlan<'_>) -> Vec<String> {
 pub(crate) async fn error(
     context: &RestoreContext<'_>,
     opened: &OpenedBackup,
-    paths: &[String],
+    (paths, plan): (&[String], &RestorePlan<'_>),
     is_everything: bool,
 ) -> Error {
     let (info, request) = (opened.info(), &context.request);
@@ -70,8 +73,11 @@ pub(crate) async fn error(
     let rest = Omission { patterns: patterns.iter().cloned().collect(), ..Omission::default() };
     let items = patterns.iter().map(|pattern| (pattern.as_str(), &failure));
     let advice = Advice::of_items(Operation::Restore, items, Some(rest).filter(|_| !is_everything));
+    let advice = advice.after(plan.precautions());
     let mut error = Error::new(code, plain(&message)).with_advice(advice);
-    if is_everything {
+    // The restore may have retained volumes.
+    let changes = |part: &dyn TargetRestore| !PlanTotals::of(part.planned()).changes_nothing();
+    if is_everything && (request.mode != RestoreMode::Apply || !plan.parts().any(changes)) {
         error = error.with_detail(proto::detail::UNCHANGED, "true");
     }
     if context.backup.is_file() {

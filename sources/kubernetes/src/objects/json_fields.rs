@@ -12,6 +12,11 @@ pub(crate) fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
+/// Returns the owner reference to an object's controller.
+pub(crate) fn controller(object: &Value) -> Option<&Value> {
+    elements(&object["metadata"]["ownerReferences"]).iter().find(|it| it["controller"] == true)
+}
+
 /// Returns the status condition of the given type, or null.
 pub(crate) fn condition<'a>(object: &'a Value, name: &str) -> &'a Value {
     let mut conditions = elements(&object["status"]["conditions"]).iter();

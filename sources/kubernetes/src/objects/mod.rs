@@ -1,6 +1,7 @@
 //! Kubernetes objects as backups store them: their names, kinds, normalized form and display.
 //! Nothing here contacts an API server.
 
+pub(crate) mod autoscaler;
 pub(crate) mod catalog;
 pub(crate) mod document;
 pub(crate) mod field_owners;

@@ -31,6 +31,9 @@ const BINDING_ANNOTATIONS: [&str; 5] = [
     "volume.beta.kubernetes.io/storage-provisioner",
 ];
 
+/// The annotation that records the reclaim policy of a volume that a restore has set to `Retain`.
+pub(crate) const RECLAIM_ANNOTATION: &str = "strongroom.internal/reclaim-policy";
+
 /// Removes server-set fields from an object. `status` is kept if `keep_status` is set.
 pub(crate) fn normalize(kind: &KindName, object: &mut Value, keep_status: bool) {
     let Some(object) = object.as_object_mut() else { return };
@@ -53,6 +56,7 @@ pub(crate) fn normalize(kind: &KindName, object: &mut Value, keep_status: bool) 
         }
         if kind.is("", "PersistentVolume") || kind.is("", "PersistentVolumeClaim") {
             remove_from(metadata, "annotations", &BINDING_ANNOTATIONS);
+            remove_from(metadata, "annotations", &[RECLAIM_ANNOTATION]);
         }
         if kind.is("", "Secret") {
             remove_from(metadata, "annotations", &["kubernetes.io/service-account.uid"]);

@@ -16,6 +16,7 @@ mod scratch;
 mod tokens;
 pub(crate) mod transform;
 mod undo;
+mod volume_plan;
 mod wait;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
@@ -32,6 +33,7 @@ use backup::restore::{
 };
 use bundle::{Item, ItemKind, Keyring};
 use proto_types::Code;
+use proto_types::shell::quoted;
 use serde_json::Value;
 
 pub(crate) use self::planner::dependencies::collect_references;
@@ -41,7 +43,7 @@ use super::{CLUSTER_ITEM, KubeConnection, ObjectName, OperatorRules, RestoreTran
 pub use agent_keys::{agent_location, write_agent_keys, write_agent_token};
 use apply::AppliedPlan;
 use consequences::DataLossPolicy;
-pub(crate) use one_namespace::plan_in_namespace;
+pub(crate) use one_namespace::{admin_command, plan_in_namespace};
 use plan::KubePlan;
 pub use plan::PlannedObject;
 pub use planner::own_releases::agent_release;
@@ -71,6 +73,8 @@ pub struct KubernetesTarget {
     pub extras: ExtraObjectPolicy,
     /// Whether to make writes after which the cluster deletes volumes, or fields of other objects.
     pub allows_data_loss: bool,
+    /// Whether to replace PVCs, and delete their pods, to bind them to their backed-up volumes.
+    pub reattaches_volumes: bool,
     /// Whether an agent runs the restore. It then never uses `~/.kube/config`, and skips such writes.
     pub is_automatic: bool,
 }
@@ -90,6 +94,9 @@ struct KubeOptions {
     safety_directory: Option<PathBuf>,
     /// In an undo, the objects that the restore changed.
     journaled: HashSet<ObjectName>,
+    reattaches_volumes: bool,
+    /// In an undo, the PVCs that the restore replaced.
+    swapped: HashSet<ObjectName>,
 }
 
 /// The user or agent that runs a restore.
@@ -106,6 +113,27 @@ enum RestoreCaller {
 impl KubeOptions {
     const fn is_for_team(&self) -> bool {
         matches!(self.caller, RestoreCaller::Team { .. })
+    }
+
+    fn is_undo(&self) -> bool {
+        !self.journaled.is_empty()
+    }
+
+    fn may_swap(&self, claim: &ObjectName) -> bool {
+        self.reattaches_volumes || self.swapped.contains(claim)
+    }
+
+    /// Returns a kubectl command for the target cluster. A team does not see the agent's settings.
+    fn kubectl(&self, arguments: &str) -> String {
+        let KubeConnection { kubeconfig, context } = &self.connection;
+        // Unlike the flag, the variable accepts a list of files.
+        let variable = kubeconfig
+            .iter()
+            .map(|it| format!("KUBECONFIG={} ", quoted(&it.display().to_string())));
+        let flag = context.iter().map(|it| format!(" --context {}", quoted(it)));
+        let (variable, flag): (String, String) =
+            self.for_reader((variable.collect(), flag.collect()), Default::default());
+        format!("{variable}kubectl {arguments}{flag}")
     }
 
     /// Returns the wording of a hint for the caller. A team has fields instead of flags.
@@ -184,7 +212,7 @@ impl KubernetesTarget {
         options: KubeOptions,
     ) -> Result<KubernetesRestore<'p>, RestoreError> {
         let mut plan = planner::plan(backup, &options).await?;
-        consequences::check_writes(&mut plan, &options, &BTreeSet::new()).await;
+        consequences::check_writes(&mut plan, backup, &options, &BTreeSet::new()).await?;
         for object in plan.objects.iter().filter(|it| self.is_automatic && it.would_lose_data()) {
             tracing::warn!(object = object.path, reason = object.reason, "not restored");
         }
@@ -211,6 +239,8 @@ impl KubernetesTarget {
             caller: if self.is_automatic { RestoreCaller::Agent } else { RestoreCaller::User },
             safety_directory,
             journaled: HashSet::new(),
+            reattaches_volumes: self.reattaches_volumes,
+            swapped: HashSet::new(),
         }
     }
 }
@@ -285,6 +315,18 @@ impl TargetRestore for KubernetesRestore<'_> {
             .chain(self.cluster_key_note("will be"))
             .chain(self.plan.own_releases.notes.iter().cloned())
             .collect()
+    }
+
+    fn precaution(&self) -> Option<String> {
+        let volumes = Some(&self.plan.volumes.endangered).filter(|it| !it.is_empty())?;
+        let names: String = volumes.iter().map(|name| quoted(name) + " ").collect();
+        let patch = r#"'{"spec":{"persistentVolumeReclaimPolicy":"Retain"}}'"#;
+        Some(format!(
+            "an unfinished deletion is about to erase {}; to keep the data, {}run `{}` now",
+            proto_types::count(volumes.len() as u64, "volume"),
+            self.options.for_reader("", "ask a cluster admin to "),
+            self.options.kubectl(&format!("patch pv {names}-p {patch}"))
+        ))
     }
 
     fn applied_rules(&self) -> Vec<String> {
@@ -378,6 +420,7 @@ impl TargetRestore for KubernetesRestore<'_> {
             self.plan.api.write_log = Some(run.writes.clone());
             let mut applied =
                 apply::apply(&self.plan, self.options.on_conflict, false, run).await?;
+            self.plan.volumes.endangered.retain(|name| !applied.volumes.retained.contains(name));
             // The journal and the report share one read of the objects.
             run.progress.on(ProgressEvent::begin(Phase::Comparing));
             apply::compare(&self.plan, &mut applied).await;

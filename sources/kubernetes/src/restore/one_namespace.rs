@@ -4,7 +4,16 @@ use backup::opened::OpenedBackup;
 use backup::restore::{RestoreAction, RestoreError, RestoreOptions};
 
 use super::{KubeOptions, KubernetesRestore, KubernetesTarget, RestoreCaller};
-use crate::{ApiFailure, KindName, KubeApi, KubeConnection};
+use crate::{ApiFailure, KindName, KubeApi, KubeConnection, ObjectName};
+
+/// Returns the command that reattaches the volumes of PVCs in one namespace, given by their paths.
+pub(crate) fn admin_command(backup: &str, claims: &[String]) -> String {
+    let claims: Vec<ObjectName> =
+        claims.iter().filter_map(|it| ObjectName::parse(it.as_bytes())).collect();
+    let namespace = claims.first().and_then(|it| it.namespace.as_deref()).unwrap_or_default();
+    let names: String = claims.iter().map(|it| format!("pvc/{} ", it.name)).collect();
+    format!("strongroom restore {names}-n {namespace} --backup {backup} --reattach-volumes")
+}
 
 /// Plans to restore `backup`, which has only objects in the account's namespace. `agent` is a client
 /// for `connection`, and may impersonate the account.
@@ -32,17 +41,19 @@ pub(crate) async fn plan_in_namespace<'p>(
     let Some(volumes) = plan.kinds.get(&KindName::new("", "PersistentVolume")) else {
         return Ok(restore);
     };
+    let mut pending = Vec::new();
     for claim in plan.objects.iter().filter(|it| it.action == RestoreAction::Create) {
         let Some(volume) = claim.volume() else { continue };
         let volume = volumes.read(agent, &volumes.object(None, &volume)).await;
         if !volume.is_ok_and(|it| it["spec"]["claimRef"]["uid"].is_null()) {
             plan.pending_claims.insert(claim.name.clone());
-            plan.warnings.push(format!(
-                "{} stays Pending until a cluster admin reattaches its volume, by restoring it with \
-                 the strongroom CLI",
-                claim.path
-            ));
+            pending.push(claim.path.clone());
         }
+    }
+    if !pending.is_empty() {
+        let command = admin_command(&backup.info().id().to_string(), &pending);
+        let claims = pending.join(", ");
+        plan.warnings.insert(0, format!("a cluster admin must run `{command}`, because {claims} stays Pending until its volume is reattached"));
     }
     Ok(restore)
 }

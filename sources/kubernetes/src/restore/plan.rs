@@ -9,6 +9,7 @@ use backup::restore::{
 use serde_json::Value;
 use zeroize::Zeroizing;
 
+use super::volume_plan::VolumePlan;
 use crate::api::KubeApi;
 use crate::api::kinds::{ServedKind, ServedKinds};
 use crate::objects::name::{KindName, ObjectName};
@@ -70,6 +71,8 @@ pub(super) struct BackupDetails {
     pub(super) was_terminating: bool,
     /// The storage system's handle for a volume snapshot.
     pub(super) snapshot_handle: Option<String>,
+    /// A PVC's volume, if that is missing or belongs to another PVC.
+    pub(super) lost_volume: Option<String>,
 }
 
 /// The properties of a planned object that planning finds in the target cluster.
@@ -81,6 +84,10 @@ pub(super) struct TargetDetails {
     pub(super) uid: Option<String>,
     /// The UIDs in the live object's owner references.
     pub(super) owner_uids: Vec<String>,
+    /// Whether the live object is being deleted.
+    pub(super) is_terminating: bool,
+    /// Whether this is a PVC that is replaced, to bind it to its backed-up volume.
+    pub(super) is_swapped: bool,
     /// Whether the live object has no status.
     pub(super) lacks_status: bool,
     /// Whether an earlier restore left the live object paused.
@@ -130,6 +137,8 @@ pub struct KubePlan {
     pub(super) is_for_team: bool,
     /// The PVCs that are created, but whose volume is not freed for them.
     pub(super) pending_claims: HashSet<ObjectName>,
+    pub(super) volumes: VolumePlan,
+    pub(super) idle_autoscalers: Vec<IdleAutoscaler>,
     /// Unselected CRDs of selected objects that already match the backup.
     pub(super) definitions: HashSet<ObjectName>,
     pub(super) waves: Vec<(KubeRestorePhase, Vec<usize>)>,
@@ -159,6 +168,8 @@ impl KubePlan {
             validation: KubeValidation::default(),
             is_for_team: false,
             pending_claims: HashSet::new(),
+            volumes: VolumePlan::default(),
+            idle_autoscalers: Vec::new(),
             release_warnings: Vec::new(),
             definitions: HashSet::new(),
             waves: Vec::new(),
@@ -190,16 +201,22 @@ impl KubePlan {
     /// Returns the planned items with their wave indexes.
     pub(super) fn planned(&self) -> impl Iterator<Item = PlannedItemView<'_>> {
         let waves = self.wave_of_each();
-        self.objects.iter().zip(waves).map(|(object, wave)| {
+        let objects = self.objects.iter().zip(waves).map(|(object, wave)| {
             let view = object.planned(wave);
             match self.validation.refined.get(&object.name) {
                 Some((action, reason)) if object.action != RestoreAction::Skip => {
                     let (action, is_written) = (*action, action.writes());
                     PlannedItemView { action, reason: reason.as_str(), is_written, ..view }
                 }
+                _ if object.action == RestoreAction::Unchanged
+                    && self.volume_step(&object.path).is_some() =>
+                {
+                    PlannedItemView { action: RestoreAction::Overwrite, ..view }
+                }
                 _ => view,
             }
-        })
+        });
+        objects.chain(self.other_volumes())
     }
 
     /// Returns the wave index of each object.
@@ -320,7 +337,14 @@ impl PlannedObject {
     }
 
     pub(super) fn cause(&self) -> Option<&'static str> {
-        self.would_lose_data().then_some(DATA_LOSS)
+        let detached = self.is_detached().then_some(FailureReason::VolumeDetached.as_str());
+        self.would_lose_data().then_some(DATA_LOSS).or(detached)
+    }
+
+    /// Returns whether this is a PVC that gets its backed-up volume only if it is replaced.
+    pub(super) fn is_detached(&self) -> bool {
+        self.ground == ActionGround::Obstacle
+            && self.refusal == Some(FailureReason::VolumeDetached.into())
     }
 
     /// Returns the object as it will be in the target.
@@ -470,6 +494,8 @@ pub(super) enum DeletionTime {
     Last,
     /// The cluster deletes it once one of its causes is written or deleted.
     WithCause,
+    /// Like `WithCause`, but that is up to an operator or an autoscaler.
+    PossiblyWithCause,
     /// The cluster deletes it if its cause has to be recreated.
     WithRecreation,
 }
@@ -482,4 +508,12 @@ pub(super) struct StatusPause {
     pub(super) patch: Value,
     /// The restored object that needs the pause.
     pub(super) cause: ObjectName,
+}
+
+/// An autoscaler that must know that it scaled its workload to zero, or it never scales it up.
+pub(super) struct IdleAutoscaler {
+    pub(super) name: ObjectName,
+    pub(super) workload: ObjectName,
+    /// Whether the backup says so. Otherwise it only does not show a manual stop.
+    pub(super) is_recorded: bool,
 }

@@ -13,6 +13,7 @@ use proto_types::Code;
 use serde_json::Value;
 
 use super::KubernetesTarget;
+use super::volume_plan::VolumePlan;
 use crate::KubeConnection;
 use crate::api::secret::AGENT_SECRET_LABEL;
 use crate::api::{ApiFailure, KubeApi, RequestDescription};
@@ -116,10 +117,16 @@ impl RestoreTarget for ScratchCluster {
                 return Err(RestoreError::Target { code, remedy: None, source });
             }
             for object in &mut restore.plan.objects {
-                if !self.allows_workloads && !is_inert(&object.name.kind, &object.bytes) {
+                // A volume refers to production storage, so a PVC gets a new one.
+                if object.name.kind.is("", "PersistentVolume")
+                    || !self.allows_workloads && !is_inert(&object.name.kind, &object.bytes)
+                {
                     object.exclude(Some(HELD_BACK));
+                } else if object.action.writes() && object.volume().is_some() {
+                    object.clear_volume();
                 }
             }
+            restore.plan.volumes = VolumePlan::default();
             Ok(Box::new(restore) as Box<dyn TargetRestore>)
         })
     }

@@ -3,6 +3,7 @@
 use backup::restore::{AdviceReader, ConflictPolicy, RequestChange};
 
 use super::status::reference;
+use crate::restore::admin_command;
 
 /// The maximum length of `spec.include`.
 const INCLUDE_MAX: usize = 100;
@@ -36,6 +37,9 @@ impl AdviceReader for Team<'_> {
                 self.request(&format!(" and `include: [{}]`", Vec::from_iter(names).join(", ")))
             }
             RequestChange::Compare => return None,
+            RequestChange::ReattachVolumes { claims, .. } => {
+                format!("ask a cluster admin to run `{}`", admin_command(self.backup, claims))
+            }
             _ => "ask a cluster admin, who can do that with the strongroom CLI".to_owned(),
         })
     }

@@ -158,9 +158,10 @@ impl RequestJob<'_> {
             let latest = backups.open(BackupSelector::Newest).await?;
             let plan = self.plan(&backup, latest.as_ref(), options.clone(), status).await?;
             if spec.expires.is_none() {
-                if plan.conflicts() == 0 {
-                    status.advice = plan.preview(false).await?.advice();
-                }
+                status.advice = match plan.conflicts() {
+                    0 => plan.preview(false).await?.advice(),
+                    _ => plan.conflict_advice(),
+                };
                 return Ok(());
             }
             refuse_conflicts(&plan, status)?;
@@ -242,6 +243,7 @@ impl RequestJob<'_> {
         }
         let mut plan = RestorePlan::of(vec![Box::new(objects)]);
         plan.validate(&RestoreRun::with_progress(Arc::new(NoProgress))).await?;
+        status.precautions = plan.precautions();
         plan.validated_parts().for_each(|(part, it)| status.set_plan(part, it.report.as_ref()));
         Ok(plan)
     }

@@ -78,6 +78,9 @@ pub(super) struct RestoreStatus {
     /// The next steps for the objects that fail or conflict.
     #[serde(skip)]
     pub(super) advice: Advice,
+    /// See [`TargetRestore::precaution`].
+    #[serde(skip)]
+    pub(super) precautions: Vec<String>,
 }
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -124,6 +127,11 @@ pub(super) fn reference(path: &[u8]) -> String {
     let Some(ObjectName { kind, name, .. }) = ObjectName::parse(path) else { return String::new() };
     let separator = if kind.group.is_empty() { "" } else { "." };
     format!("{}{separator}{}/{name}", kind.kind.to_lowercase(), kind.group)
+}
+
+fn sentence(text: &str) -> String {
+    let mut letters = text.chars();
+    letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).chain(['.']).collect()
 }
 
 fn shortened(text: &str) -> String {
@@ -218,20 +226,12 @@ impl RestoreStatus {
     fn next_steps(&self) -> Vec<String> {
         let steps =
             self.advice.render(&Team { backup: self.backup.as_deref().unwrap_or_default() });
-        let sentence = |step: &str| {
-            let mut letters = step.chars();
-            letters
-                .next()
-                .into_iter()
-                .flat_map(char::to_uppercase)
-                .chain(letters)
-                .chain(['.'])
-                .collect()
-        };
+
         let account =
             format!("A restore has the permissions of this namespace's ServiceAccount {ACCOUNT}.");
         let account = self.advice.reasons().contains(&FailureReason::Forbidden).then_some(account);
-        account.into_iter().chain(steps.lines().map(sentence)).collect()
+        let steps = steps.lines().filter(|step| !self.precautions.iter().any(|it| it == step));
+        account.into_iter().chain(steps.map(sentence)).collect()
     }
 
     /// Returns the message of the Event for a finished request. It names no object. Nothing else
@@ -257,10 +257,11 @@ impl RestoreStatus {
             Err(refusal) => ("Failed", refusal.reason),
         };
         (self.phase, self.reason) = (phase.to_owned(), reason.to_owned());
-        let mut sentences = vec![match result {
+        let mut sentences: Vec<String> = self.precautions.iter().map(|it| sentence(it)).collect();
+        sentences.push(match result {
             Ok(()) => self.summary().unwrap_or_default(),
             Err(refusal) => refusal.message.clone(),
-        }];
+        });
         sentences.extend(self.next_steps());
         // The status of an interrupted request may be gone.
         if !self.warnings.is_empty() && reason != "Interrupted" {

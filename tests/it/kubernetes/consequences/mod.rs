@@ -2,6 +2,7 @@
 
 mod dump;
 mod random;
+mod volumes;
 
 use std::process::Command;
 

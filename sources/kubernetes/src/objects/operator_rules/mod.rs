@@ -249,6 +249,7 @@ pub(crate) fn kept_status(rules: &[&OperatorRule], object: &Value) -> Option<Val
 pub(crate) fn essential_status(kind: &KindName, object: &Value) -> Option<Value> {
     object.get("status")?;
     crate::objects::rollout::status_to_back_up(kind, object)
+        .or_else(|| crate::objects::autoscaler::status_to_back_up(kind, object))
         .or_else(|| kept_status(&BUILT_IN.matching(kind, &[], object, false), object))
 }
 

@@ -16,7 +16,7 @@ use crate::api::list::{ListEvent, ListSelector, Lister};
 use crate::api::{ApiFailure, KubeApi};
 use crate::objects::{json_fields, managed_fields, normalize, operator_rules, run_detection};
 use crate::restore::plan::{LiveObject, PlannedObject};
-use crate::restore::rules::decide::{LiveObjectState, differing_fields};
+use crate::restore::rules::decide::{LiveObjectState, differing_fields, foreign_finalizer};
 use crate::restore::rules::{assigned_fields, legacy_addresses};
 use crate::restore::tokens;
 
@@ -259,7 +259,13 @@ fn deletion_blockers(object: &Value) -> Vec<String> {
         conditions.filter_map(|condition| condition["message"].as_str()).map(str::to_owned);
     let finalizers = object["metadata"]["finalizers"].as_array().into_iter().flatten();
     let finalizers = finalizers.filter_map(Value::as_str);
-    messages.chain(finalizers.map(|name| format!("waiting for the finalizer {name}"))).collect()
+    let foreign = foreign_finalizer(object);
+    let describe = |name: &str| {
+        let risk =
+            if Some(name) == foreign { ", which may delete what the object manages" } else { "" };
+        format!("waiting for the finalizer {name}{risk}")
+    };
+    messages.chain(finalizers.map(describe)).collect()
 }
 
 /// Returns the sorted UIDs of an object's owner references.

@@ -2,11 +2,13 @@
 //! cluster with the backup.
 
 pub(crate) mod admission;
+mod claim_swap;
 pub(crate) mod compare;
 mod crd_validation;
 mod create;
 mod deletions;
 mod field_ownership;
+mod idle_autoscalers;
 mod owners;
 pub(crate) mod pause;
 mod prerequisites;
@@ -18,6 +20,7 @@ pub(crate) mod server_defaults;
 pub(crate) mod status;
 pub(crate) mod validation;
 mod volume_data;
+mod volume_steps;
 mod withheld;
 mod write_log;
 mod writer;
@@ -45,6 +48,7 @@ use self::rejections::{classify, describe_failure, explain, is_immutable};
 use super::plan::{DeletionTime, KubePlan, PlannedObject, served};
 
 use self::validation::{PlainDataResults, Prediction};
+use self::volume_steps::VolumeResults;
 use self::withheld::MissingObjects;
 use self::writer::KubeObjectWriter;
 use crate::api::kinds::{ServedKind, ServedKinds};
@@ -73,6 +77,7 @@ pub(super) struct AppliedPlan {
     pub(super) kinds: ServedKinds,
     pub(super) started: Instant,
     pub(super) deletions: DeletionResults,
+    pub(super) volumes: VolumeResults,
     /// The number of objects that were read back.
     pub(super) compared: u64,
 }
@@ -98,6 +103,7 @@ pub(super) async fn apply(
         owned: Mutex::default(),
         earlier: RwLock::default(),
         plain_data: PlainDataResults::default(),
+        volumes: Default::default(),
     };
     let mut done: BTreeMap<usize, ObjectResult> = BTreeMap::new();
     let total = plan.objects.iter().filter(|object| object.action.writes()).count() as u64;
@@ -107,6 +113,10 @@ pub(super) async fn apply(
     let mut begun = None;
     let mut deletions = DeletionResults::default();
     let mut pause_failures = Vec::new();
+    if !plan.volumes.steps.is_empty() {
+        run.check_fence().await?;
+        work.rescue_volumes().await;
+    }
     if !plan.deletions.is_empty() || !plan.status_pauses.is_empty() {
         run.check_fence().await?;
         pause_failures = work.pause_related().await;
@@ -169,9 +179,12 @@ pub(super) async fn apply(
     }
     work.resume_paused(&mut done).await;
     work.resume_related(pause_failures, &mut done).await;
+    work.wake_autoscalers(&mut done).await;
+    work.put_back_policies(&done).await;
+    let volumes = std::mem::take(&mut *proto_types::lock(&work.volumes));
     let kinds = work.kinds.read().await.clone();
     deletions.finish(plan, &done, dry_run).await;
-    Ok(AppliedPlan { done, kinds, started, deletions, compared: 0 })
+    Ok(AppliedPlan { done, kinds, started, deletions, volumes, compared: 0 })
 }
 
 impl AppliedPlan {
@@ -202,6 +215,7 @@ impl AppliedPlan {
             report.items.push(ItemReport { path, outcome, note, failure, wave: waves[index] });
         }
         volume_data::add_to(&mut report, plan);
+        self.volumes.add_to(&mut report);
         self.deletions.add_to(&mut report);
         if !waiting.is_empty() {
             report.details.insert("waiting".to_owned(), waiting.into());
@@ -291,6 +305,7 @@ pub(super) struct PlanExecutor<'a> {
     /// In a dry run, the writes of the waves so far.
     pub(super) earlier: RwLock<EarlierWrites>,
     pub(super) plain_data: PlainDataResults,
+    volumes: std::sync::Mutex<VolumeResults>,
 }
 
 impl PlanExecutor<'_> {
@@ -301,6 +316,8 @@ impl PlanExecutor<'_> {
         done: &mut BTreeMap<usize, ObjectResult>,
     ) -> MissingObjects<'_> {
         self.create_schema_violating(done).await;
+        // New pods then start with the restored Secrets and templates.
+        self.swap_claims(done).await;
         self.update_owner_references(done).await;
         self.finish(done).await;
         self.resume_paused(done).await;
@@ -312,6 +329,9 @@ impl PlanExecutor<'_> {
             RestoreAction::Create if object.target.is_unfinished => {
                 let made = ObjectResult::new(ItemOutcome::Created, "");
                 return ObjectResult { is_unfinished: true, ..made };
+            }
+            RestoreAction::Overwrite if object.target.is_swapped => {
+                return ObjectResult::new(ItemOutcome::Recreated, "");
             }
             // Defer the update until the objects that its admission settings affect are restored.
             RestoreAction::Overwrite if admission::adds_admission_settings(object) => {
@@ -341,7 +361,10 @@ impl PlanExecutor<'_> {
             RestoreAction::Skip => ItemOutcome::Skipped,
             RestoreAction::Conflict | RestoreAction::Refused => ItemOutcome::Failed,
         };
-        let failure = object.refusal.clone().filter(|_| object.action == RestoreAction::Refused);
+        let failure = object
+            .refusal
+            .clone()
+            .filter(|_| object.action == RestoreAction::Refused || object.is_detached());
         ObjectResult { failure, ..ObjectResult::new(outcome, object.reason.clone()) }
     }
 

@@ -11,7 +11,12 @@ use crate::restore::rules::decide;
 
 /// Adds the PVCs that were created to a report that lists the planned objects, if there are any.
 pub(super) fn add_to(report: &mut TargetReport, plan: &KubePlan) {
-    let created = || plan.objects.iter().filter(|it| it.action == RestoreAction::Create);
+    let created = || {
+        let objects = plan.objects.iter();
+        objects.filter(|it| {
+            it.action == RestoreAction::Create || it.action.writes() && it.target.is_swapped
+        })
+    };
     let volumes = created().filter(|object| object.name.kind.is("", "PersistentVolume"));
     let volumes: HashSet<&String> = volumes.map(|volume| &volume.name.name).collect();
     let failed = report.items.iter().filter(|item| item.outcome == ItemOutcome::Failed);

@@ -293,7 +293,7 @@ impl<'a> KubeObjectWriter<'a> {
         left
     }
 
-    async fn delete_one(
+    pub(super) async fn delete_one(
         &self,
         name: &ObjectName,
         kind: &ServedKind,

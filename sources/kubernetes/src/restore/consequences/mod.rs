@@ -8,25 +8,29 @@ pub(crate) mod deletion_rules;
 #[cfg(test)]
 mod deletion_rules_tests;
 pub(crate) mod ownership;
-mod scale_down;
+pub(crate) mod scale_down;
+mod scaled_sets;
 mod schema_change;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
+use backup::opened::OpenedBackup;
 use backup::restore::{ConflictPolicy, FailureReason, RestoreAction};
 use futures::{StreamExt, stream};
 use serde_json::{Value, json};
 
 use self::deletion_rules::{DeletionProposal, DeletionRules, is_container};
 use self::ownership::{OwnershipGraph, may_be_dependent};
-use super::KubeOptions;
+use self::scaled_sets::ScaledSets;
 use super::apply::rejections::describe_failure;
 use super::apply::related_objects;
 use super::plan::{ActionGround, DeletionTime, KubePlan, PlannedDeletion, PrunedObject};
 use super::planner::own_permissions::CallerIdentity;
 use super::rules::decide;
+use super::{KubeOptions, KubeRestoreError};
 use crate::api::ApiFailure;
-use crate::objects::name::ObjectName;
+use crate::api::list::{ListSelector, Lister};
+use crate::objects::name::{KindName, ObjectName};
 
 const MAX_CONCURRENT_GETS: usize = 16;
 /// Maximum number of objects that a reason names.
@@ -55,6 +59,8 @@ impl DataLossPolicy {
 struct DataLoss {
     /// Completes the sentence "the cluster would ...".
     description: String,
+    /// Whether it is up to an operator or an autoscaler.
+    is_uncertain: bool,
     claims: Vec<ObjectName>,
     pruned: Vec<PrunedObject>,
     /// Lists every loss, if the description is shortened.
@@ -62,7 +68,7 @@ struct DataLoss {
 }
 
 /// Joins names for a reason.
-fn join_names<T: ToString>(names: impl IntoIterator<Item = T>) -> String {
+pub(crate) fn join_names<T: ToString>(names: impl IntoIterator<Item = T>) -> String {
     let names: Vec<String> = names.into_iter().map(|name| name.to_string()).collect();
     match names.len().saturating_sub(NAMES_MAX) {
         0 => names.join(", "),
@@ -86,8 +92,20 @@ impl KubePlan {
         reads.buffered(MAX_CONCURRENT_GETS).collect().await
     }
 
+    /// Lists the objects of a kind in a namespace, or in the cluster.
+    pub(super) async fn list_live(
+        &self,
+        kind: &KindName,
+        namespace: Option<&str>,
+    ) -> Result<Vec<Value>, ApiFailure> {
+        let Some(kind) = self.kinds.get(kind) else { return Ok(Vec::new()) };
+        let selector =
+            ListSelector { namespace: namespace.map(str::to_owned), ..ListSelector::default() };
+        Lister::new(&self.api, kind, selector).collect().await
+    }
+
     /// Lists the objects that deleting `roots` could affect.
-    async fn survey(&self, roots: &BTreeSet<ObjectName>) -> OwnershipGraph {
+    pub(super) async fn survey(&self, roots: &BTreeSet<ObjectName>) -> OwnershipGraph {
         let mut graph = OwnershipGraph::default();
         let scope = |name: &ObjectName| match name.kind.is("", "Namespace") {
             true => Some(name.name.clone()),
@@ -179,9 +197,11 @@ pub(super) async fn deleted_before_pruning(
 /// Adds the consequences of the plan's writes. `proposed` are deletions that may follow them.
 pub(super) async fn check_writes(
     plan: &mut KubePlan,
+    backup: &OpenedBackup,
     options: &KubeOptions,
     proposed: &BTreeSet<ObjectName>,
-) {
+) -> Result<(), KubeRestoreError> {
+    let sets = ScaledSets::survey(plan, backup, options).await?;
     for index in 0..plan.objects.len() {
         let object = &plan.objects[index];
         if !object.action.writes() && object.action != RestoreAction::Conflict {
@@ -189,7 +209,14 @@ pub(super) async fn check_writes(
         }
         let loss = match object.name.kind.is_crd() {
             true => schema_change::pruned_objects(plan, index, proposed).await,
-            false => scale_down::deleted_claims(plan, object).await,
+            false => {
+                let effect = sets.effect_of(object);
+                let loss = scale_down::deleted_claims(plan, &effect).await;
+                let warning =
+                    effect.warning.filter(|it| loss.is_none() && !plan.warnings.contains(it));
+                plan.warnings.extend(warning);
+                loss
+            }
         };
         if let Some(loss) = loss {
             handle_data_loss(plan, index, loss, options).await;
@@ -197,6 +224,7 @@ pub(super) async fn check_writes(
     }
     related_objects::add_to_plan(plan, options).await;
     check_cascades(plan, options).await;
+    Ok(())
 }
 
 async fn handle_data_loss(
@@ -205,10 +233,11 @@ async fn handle_data_loss(
     loss: DataLoss,
     options: &KubeOptions,
 ) {
-    let DataLoss { description, claims, pruned, warnings } = loss;
+    let DataLoss { description, is_uncertain, claims, pruned, warnings } = loss;
     let name = plan.objects[index].name.clone();
     let reason = format!(
-        "the cluster would {description}{}",
+        "the cluster {} {description}{}",
+        if is_uncertain { "could" } else { "would" },
         options.for_reader("; this needs --allow-data-loss", "")
     );
     let (ground, action, reason) = match options.on_data_loss {
@@ -218,13 +247,17 @@ async fn handle_data_loss(
             (ActionGround::DataLoss, RestoreAction::Skip, reason)
         }
         DataLossPolicy::Allow => {
-            let reason = format!("Kubernetes deletes it, with its data, once {name} is written");
-            match plan.indirect_deletions(claims, (&name, DeletionTime::WithCause), &reason).await {
+            let (time, verb, effect) = match is_uncertain {
+                true => (DeletionTime::PossiblyWithCause, "may", "the cluster may delete"),
+                false => (DeletionTime::WithCause, "will", "Kubernetes deletes"),
+            };
+            let reason = format!("{effect} it, with its data, once {name} is written");
+            match plan.indirect_deletions(claims, (&name, time), &reason).await {
                 Ok(deletions) => {
                     plan.add_deletions(deletions);
                     plan.pruned_objects.extend(pruned);
                     plan.warnings.extend(warnings);
-                    plan.objects[index].reason += &format!("; the cluster will {description}");
+                    plan.objects[index].reason += &format!("; the cluster {verb} {description}");
                     return;
                 }
                 Err(reason) => return plan.objects[index].refuse(FailureReason::Blocked, reason),

@@ -111,6 +111,7 @@ impl PlannedObject {
         let is_ending = kind.name.is_extension() && kind.supports("deletecollection");
         (self.target.uid, self.target.owner_uids) = (seen.uid, seen.owner_uids);
         self.target.is_released = seen.is_released;
+        self.target.is_terminating = seen.found == LiveObjectState::Ending;
         self.target.lacks_status = seen.lacks_status;
         self.target.is_paused = seen.is_paused;
         self.target.is_owned_by_restore = seen.is_owned_by_restore;
@@ -139,24 +140,11 @@ impl PlannedObject {
             self.target.is_unfinished =
                 self.propose(ActionGround::Completion, RestoreAction::Create, reason);
         }
-        match assigned_fields::displaced_claim(&self.name.kind, &now, &wanted) {
-            Some(claim) if self.action == RestoreAction::Overwrite && !self.target.is_released => {
-                self.refuse(
-                    FailureReason::Unrestorable,
-                    format!("it is now bound to the PVC {claim}, which would lose its volume"),
-                )
-            }
-            // The volume is only a dependency, so keep its live content and only free it for its
-            // PVC.
-            None if self.is_dependency && self.target.is_released => {
-                self.bytes = Arc::new(live.bytes.clone());
-                self.propose(
-                    ActionGround::Completion,
-                    RestoreAction::Unchanged,
-                    self.reason.clone(),
-                );
-            }
-            _ => {}
+        if let Some(claim) = assigned_fields::displaced_claim(&self.name.kind, &now, &wanted)
+            && self.action == RestoreAction::Overwrite
+        {
+            let reason = format!("it is now bound to the PVC {claim}, which would lose its volume");
+            self.refuse(FailureReason::Unrestorable, reason);
         }
         self.target.live = Some(live);
     }

@@ -29,6 +29,7 @@ pub(crate) struct NamespaceMapper<'a> {
     /// The mapped namespaces that still exist. Objects outside the mapped namespaces keep referring
     /// to them.
     stay: NamespaceRenames,
+    is_other: bool,
 }
 
 impl<'a> NamespaceMapper<'a> {
@@ -45,7 +46,7 @@ impl<'a> NamespaceMapper<'a> {
                 stay.insert(from.clone(), to.clone());
             }
         }
-        Ok(Self { names, stay })
+        Ok(Self { names, stay, is_other })
     }
 
     /// Returns whether a namespace is mapped and still exists.
@@ -66,6 +67,10 @@ impl<'a> NamespaceMapper<'a> {
             );
         }
         let mut left = Vec::new();
+        // A copy never takes the original's volume.
+        if !self.is_other && name.kind.is("", "PersistentVolume") {
+            return (to, left);
+        }
         for (first, copy) in &self.stay {
             let one = NamespaceRenames::from([(first.clone(), copy.clone())]);
             let mut moved = object.clone();

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use backup::opened::OpenedBackup;
-use backup::restore::RestoreAction;
+
 use bundle::ItemKind;
 use serde_json::Value;
 
@@ -137,28 +137,6 @@ impl ReleaseCompanions {
 fn sibling(object: &ObjectName, kind: &str, name: &str) -> ObjectName {
     let (kind, namespace) = (KindName::new("", kind), object.namespace.clone());
     ObjectName { kind, namespace, name: name.to_owned() }
-}
-
-/// Warns about PVCs that are included only as dependencies, and now use another volume.
-pub(crate) fn rebound_claims(objects: &[PlannedObject]) -> impl Iterator<Item = String> {
-    objects.iter().filter_map(|claim| {
-        let is_kept = claim.is_dependency && claim.action != RestoreAction::Create;
-        let live = claim
-            .target
-            .live
-            .as_ref()
-            .filter(|_| is_kept && claim.name.kind.is("", CLAIM))?
-            .value();
-        let wanted: Value = serde_json::from_slice(&claim.bytes).ok()?;
-        let volume = wanted["spec"]["volumeName"].as_str()?;
-        (live["spec"]["volumeName"] != volume).then(|| {
-            format!(
-                "{}: it is kept, but does not use the volume {volume} as in the backup; returning to that volume means \
-                 deleting the PVC first, which can erase the data that it has now",
-                claim.path
-            )
-        })
-    })
 }
 
 #[cfg(test)]

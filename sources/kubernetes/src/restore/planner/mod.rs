@@ -12,15 +12,16 @@ pub(crate) mod dependencies;
 mod finished_runs;
 mod helm_history;
 mod helm_release;
+mod idle_autoscalers;
 mod namespaces;
 mod neuvector_secret;
 pub(crate) mod own_permissions;
 pub(crate) mod own_releases;
 mod patch_schemas;
 mod rollouts;
-mod selection;
+pub(crate) mod selection;
 pub(crate) mod terminating_objects;
-mod volumes;
+pub(crate) mod volumes;
 
 use std::collections::HashSet;
 
@@ -64,7 +65,8 @@ pub(super) async fn plan(
     plan.is_for_team = options.is_for_team();
 
     // Determine the objects.
-    selection::load(&mut plan, backup, options, (chosen, &verified), &identity).await?;
+    let siblings =
+        selection::load(&mut plan, backup, options, (chosen, &verified), &identity).await?;
     add_implied_objects(&mut plan, backup, options, &identity).await?;
     let defined: HashSet<KindName> = plan.objects.iter().filter_map(definition).collect();
     comparison::resolve_kinds(&mut plan, &defined);
@@ -74,15 +76,17 @@ pub(super) async fn plan(
     tokens::remove_invalid_tokens(api, kinds, objects).await;
     let classes = storage_classes::adapt(api, options, objects).await;
     // An impersonated account cannot read volumes.
-    volumes::free_claims(&own, kinds, objects).await;
+    let live_volumes = volumes::free_claims(&own, kinds, objects).await;
     let snapshots = volume_snapshots::plan_snapshots(api, kinds, objects).await;
 
     // Decide their actions, and their order.
     comparison::compare(&mut plan, options).await?;
     apply_guards(&mut plan, backup, options, &identity, &snapshots).await?;
+    volumes::rescue::plan(&mut plan, (&own, options), live_volumes, siblings).await;
     plan.warnings.extend(classes.warnings(&plan.objects, options));
     drop_unneeded_dependencies(&mut plan);
     plan.warnings.extend(adapt::warnings(&plan.objects, options));
+    idle_autoscalers::find(&mut plan, backup, options).await?;
     plan.waves = order::waves(&ordered(&plan.objects, &plan.kinds, &defined));
     if backup.keyring().is_read_only() {
         plan.set_cluster_keys(Some(backup.keyring()));
@@ -175,24 +179,27 @@ fn skip_cluster_managed(
     }
 }
 
-/// Drops the dependencies that already exist, except a volume that is still reserved for a deleted
-/// PVC, and warns of those that cannot be restored.
+/// Drops the dependencies that already exist, except a PVC that lacks its volume, and warns of those
+/// that cannot be restored.
 fn drop_unneeded_dependencies(plan: &mut KubePlan) {
     let KubePlan { objects, warnings, .. } = plan;
     let dependencies =
         |action| objects.iter().filter(move |it| it.is_dependency && it.action == action);
     let definitions = dependencies(RestoreAction::Unchanged).filter(|it| it.name.kind.is_crd());
     plan.definitions = definitions.map(|object| object.name.clone()).collect();
-    warnings.extend(helm_release::rebound_claims(objects));
-    let refused = dependencies(RestoreAction::Refused);
+
+    let refused = dependencies(RestoreAction::Refused).filter(|it| !decide::is_claim(&it.name));
     let refused = grouped_warnings(refused.map(|it| (it.path.as_str(), it.reason.as_str())));
     warnings.extend(refused.iter().map(|text| format!("dependencies not restored: {text}")));
     let claimed = volumes::claimed(objects);
     objects.retain(|object| {
-        let is_waiting = object.target.is_released && object.action == RestoreAction::Unchanged;
+        let is_detached = decide::is_claim(&object.name)
+            && (matches!(object.ground, ActionGround::Completion | ActionGround::Obstacle)
+                || object.target.is_terminating);
         let is_needed =
             !object.name.kind.is("", "PersistentVolume") || claimed.contains(&object.name.name);
-        !object.is_dependency || is_needed && (object.action == RestoreAction::Create || is_waiting)
+        !object.is_dependency
+            || is_needed && (object.action == RestoreAction::Create || is_detached)
     });
 }
 

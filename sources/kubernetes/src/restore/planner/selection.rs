@@ -1,6 +1,6 @@
 //! The first stage of planning: reads the selected objects, and those that they need, from the backup.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
 use backup::opened::OpenedBackup;
@@ -22,17 +22,18 @@ use crate::objects::{
 use crate::restore::plan::{
     ActionGround, BackupDetails, KubePlan, PlannedObject, SelectedObject, TargetDetails,
 };
-use crate::restore::rules::{assigned_fields, order};
+use crate::restore::rules::{assigned_fields, decide, order};
 use crate::restore::{KubeOptions, KubeRestoreError};
 
-/// Fills the plan with the chosen objects and their dependencies, sorted by name.
+/// Fills the plan with the chosen objects and their dependencies, sorted by name. Returns the
+/// PVCs that stay in it only if they share a workload with a replaced one.
 pub(super) async fn load(
     plan: &mut KubePlan,
     backup: &OpenedBackup,
     options: &KubeOptions,
     (chosen, verified): (Vec<SelectedObject>, &[VerifiedStoreSecret]),
     identity: &ClusterIdentity,
-) -> Result<(), KubeRestoreError> {
+) -> Result<BTreeSet<ObjectName>, KubeRestoreError> {
     // For an unidentified cluster, assume the case in which each step changes less.
     let is_other = !identity.is_same;
     let moves = NamespaceMapper::find(&plan.api, &options.namespaces, identity.is_other).await?;
@@ -45,6 +46,9 @@ pub(super) async fn load(
     let (claims, omitted) =
         ReleaseCompanions::of(options, &plan.kinds, &objects).select(backup, options, &objects);
     objects.extend(read(backup, options, claims, &[], &mut adapter, is_other).await?);
+    let siblings = volumes::sibling_claims(backup, options, &objects);
+    let sibling_names = siblings.iter().map(|it| it.name.clone()).collect();
+    objects.extend(read(backup, options, siblings, &[], &mut adapter, is_other).await?);
     let volumes = volumes::required_volumes(backup, options, &objects);
     objects.extend(read(backup, options, volumes, &[], &mut adapter, is_other).await?);
     let of_snapshots = volume_snapshots::required_contents(backup, options, &objects).await?;
@@ -58,7 +62,11 @@ pub(super) async fn load(
     }
     plan.objects = objects;
     plan.warnings.extend(omitted);
-    Ok(())
+    if options.reattaches_volumes && plan.objects.iter().all(|it| !decide::is_claim(&it.name)) {
+        plan.warnings
+            .push("--reattach-volumes has no effect, because no PVC is selected".to_owned());
+    }
+    Ok(sibling_names)
 }
 
 /// Returns the selected items, their namespaces and the CRDs of their API groups.
@@ -186,6 +194,7 @@ async fn read(
                 is_key: is_corrected || content.iter().any(is_key),
                 was_terminating,
                 snapshot_handle,
+                lost_volume: None,
             },
             target: TargetDetails::default(),
             name,
@@ -204,4 +213,23 @@ async fn read(
         |name: &ObjectName| !name.kind.is("", "Namespace") || needed.contains(&name.name);
     objects.retain(|object| !object.is_dependency || is_needed(&object.name));
     Ok(objects)
+}
+
+/// Reads objects as the backup has them, whether or not they are selected. They have their names in
+/// the target.
+pub(crate) async fn read_backed_up(
+    backup: &OpenedBackup,
+    options: &KubeOptions,
+    is_wanted: impl Fn(&ObjectName) -> bool,
+) -> Result<BTreeMap<ObjectName, Value>, KubeRestoreError> {
+    let items = backup.manifest().items.iter().enumerate();
+    let items =
+        items.filter(|(_, it)| it.kind == ItemKind::Object && options.choice.matches_source(it));
+    let names = items.filter_map(|(index, item)| {
+        Some((index, decide::mapped(&ObjectName::parse(&item.key.path)?, &options.namespaces)))
+    });
+    let names: BTreeMap<usize, ObjectName> = names.filter(|(_, name)| is_wanted(name)).collect();
+    let contents = contents(backup, &Vec::from_iter(names.keys().copied())).await?;
+    let parse = |(index, name)| Some((name, serde_json::from_slice(contents.get(&index)?).ok()?));
+    Ok(names.into_iter().filter_map(parse).collect())
 }

@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use crate::objects::catalog::KindCatalog;
 use crate::objects::catalog::name_matching::matches_object;
+use crate::objects::json_fields::elements;
 use crate::objects::name::{KindName, ObjectName};
 
 /// The state of the live object compared with the backup.
@@ -67,6 +68,12 @@ pub(crate) fn finalizer_obstacle(live: &Value) -> Option<String> {
     let finalizer =
         finalizers.filter_map(Value::as_str).find(|name| !BUILTIN_FINALIZERS.contains(name))?;
     Some(format!("deleting it would trigger the finalizer {finalizer}"))
+}
+
+/// Returns a finalizer that does not belong to Kubernetes or its storage drivers.
+pub(crate) fn foreign_finalizer(live: &Value) -> Option<&str> {
+    let mut names = elements(&live["metadata"]["finalizers"]).iter().filter_map(Value::as_str);
+    names.find(|name| !BUILTIN_FINALIZERS.contains(name) && !name.contains("kubernetes.io/"))
 }
 
 /// The annotations with which Helm, Argo CD, Flux and kapp exempt an object from deletion, each with

@@ -2,11 +2,17 @@
 //! expanded disk cannot shrink, and an older policy must not cause retained data to be deleted.
 //! Performs no I/O.
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::assigned_fields;
 use crate::objects::name::KindName;
 use crate::objects::volume_snapshot;
+
+pub(crate) const KEEPS_RETAIN: &str = "keeps the reclaim policy Retain: the policy in the backup would delete the data with the volume";
+
+/// The fields of a PVC that only choose its volume.
+const IMMUTABLE_CLAIM_FIELDS: [&str; 4] =
+    ["storageClassName", "selector", "dataSource", "dataSourceRef"];
 
 /// Returns whether objects of this kind have live settings that a restore must preserve.
 pub(crate) fn has_preserved_settings(kind: &KindName) -> bool {
@@ -18,7 +24,7 @@ pub(crate) fn has_preserved_settings(kind: &KindName) -> bool {
 /// Copies the settings to preserve from the live object `there` into its replacement `wanted`, and
 /// returns notes for the user.
 ///
-/// If the user selected the object explicitly (`is_named`), the reclaim policy from the backup is
+/// If the user selected a snapshot's content explicitly (`is_named`), the policy from the backup is
 /// applied and a note reports the change.
 pub(crate) fn preserve_live_settings(
     kind: &KindName,
@@ -38,6 +44,22 @@ pub(crate) fn preserve_live_settings(
             bytes(live).zip(bytes(wanted)).is_some_and(|(live, wanted)| live > wanted)
         }));
     }
+    let volume = &live["spec"]["volumeName"];
+    if kind.is("", "PersistentVolumeClaim")
+        && volume.is_string()
+        && wanted["spec"]["volumeName"] == *volume
+    {
+        // A controller may have created the PVC again from a newer template.
+        for field in IMMUTABLE_CLAIM_FIELDS {
+            if live["spec"][field] != wanted["spec"][field] {
+                json_patch::merge(wanted, &json!({"spec": {field: null}}));
+                json_patch::merge(wanted, &json!({"spec": {field: live["spec"][field]}}));
+                notes.push(format!(
+                    "has its volume, and keeps its current {field}, which cannot be changed"
+                ));
+            }
+        }
+    }
     let mut kept = live.clone();
     let mut keeping = wanted.clone();
     // Detect the case where the live object retains its data and the replacement would not.
@@ -50,8 +72,7 @@ pub(crate) fn preserve_live_settings(
             );
         } else {
             *wanted = keeping;
-            let reason = "the policy in the backup would delete the data with the volume";
-            notes.push(format!("keeps the reclaim policy Retain: {reason}"));
+            notes.push(KEEPS_RETAIN.to_owned());
         }
     }
     notes

@@ -51,6 +51,9 @@ pub(crate) struct ObjectChange {
     /// Why one of the user's operator rules forbids deleting the object.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) never_delete: Option<String>,
+    /// Whether this is a PVC that was replaced, to bind it to another volume.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_swapped: bool,
 }
 
 /// Identifies a cluster.
@@ -227,7 +230,8 @@ impl KubernetesRestore<'_> {
                 rules.reason_to_keep(kind, categories, &object.value(), object.is_copy())
             });
             let volatile = object.adapted.volatile.clone();
-            let change = ObjectChange { existed, api_version, volatile, never_delete };
+            let is_swapped = object.target.is_swapped;
+            let change = ObjectChange { existed, api_version, volatile, never_delete, is_swapped };
             changes.objects.insert(object.path.clone(), change);
         }
         record.set_index(&changes)?;

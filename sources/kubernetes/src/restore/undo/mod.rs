@@ -59,7 +59,9 @@ pub async fn plan_undo<'p>(
         match (item.action, planned, live) {
             _ if is_foreign => item.keep("the restore has no record of creating this object"),
             (UndoAction::Unchanged, ..) => {}
-            (UndoAction::Revert, Some(object), _) if object.action.writes() => {
+            (UndoAction::Revert, Some(object), _)
+                if object.action.writes() && !object.target.is_swapped =>
+            {
                 object.reason.clone_from(&item.reason);
             }
             (UndoAction::Revert, Some(_), _) => {}
@@ -95,7 +97,7 @@ pub async fn plan_undo<'p>(
     }
     proposal.names = deletions.keys().cloned().collect();
     let deleted = consequences::deleted_before_pruning(&plan, &deletions, &proposal).await;
-    consequences::check_writes(&mut plan, &options, &deleted).await;
+    consequences::check_writes(&mut plan, inputs.record, &options, &deleted).await?;
     if inputs.on_conflict == ConflictPolicy::Overwrite {
         skip_data_loss(&mut plan, changed);
     }
@@ -161,18 +163,11 @@ async fn skip_failing(
 
 /// Returns the step that deletes an object from the cluster of the undo.
 fn removal(ObjectName { kind, namespace, name }: &ObjectName, options: &KubeOptions) -> String {
-    let kubeconfig = options.connection.kubeconfig.as_ref().map(|path| path.display().to_string());
-    let flags = [("--namespace", namespace), ("--context", &options.connection.context)];
-    let flags: String = flags
-        .iter()
-        .filter_map(|(flag, value)| Some(format!(" {flag} {}", quoted(value.as_ref()?))))
-        .collect();
-    // Unlike the flag, the variable accepts a list of files.
-    let variable =
-        kubeconfig.map(|path| format!("KUBECONFIG={} ", quoted(&path))).unwrap_or_default();
+    let flag =
+        namespace.as_ref().map(|it| format!(" --namespace {}", quoted(it))).unwrap_or_default();
     let resource = format!("{}.{}", kind.kind.to_lowercase(), kind.group);
     let object = quoted(&format!("{}/{name}", resource.trim_end_matches('.')));
-    format!("run `{variable}kubectl delete {object}{flags}`")
+    format!("run `{}`", options.kubectl(&format!("delete {object}{flag}")))
 }
 
 /// Plans to put back all objects that the restore overwrote or deleted.
@@ -196,6 +191,8 @@ async fn plan_saved_objects(
     });
     options.on_data_loss = DataLossPolicy::of(inputs.allows_data_loss, inputs.on_conflict);
     options.journaled = changes.objects().map(|(name, _)| name).collect();
+    options.swapped =
+        changes.objects().filter(|(_, it)| it.is_swapped).map(|(name, _)| name).collect();
     if !options.choice.include.is_empty() {
         return Ok((planner::plan(inputs.record, &options).await?, options));
     }

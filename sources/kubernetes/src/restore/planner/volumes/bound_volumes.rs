@@ -37,7 +37,7 @@ pub(crate) fn keep_live_settings(
         kind,
         &live.value(),
         &mut wanted,
-        object.is_explicitly_selected(include),
+        !kind.is("", "PersistentVolume") && object.is_explicitly_selected(include),
     );
     if !notes.is_empty() {
         object.bytes = Arc::new(normalize::encode(&wanted));
@@ -50,7 +50,7 @@ pub(crate) fn keep_live_settings(
 }
 
 /// Returns the PVC that a PersistentVolume is bound to.
-fn claim(volume: &PlannedObject) -> Option<ObjectName> {
+pub(super) fn claim(volume: &PlannedObject) -> Option<ObjectName> {
     volume.name.kind.is("", "PersistentVolume").then_some(())?;
     terminating::claim(&volume.name, &serde_json::from_slice(&volume.bytes).ok()?)
 }

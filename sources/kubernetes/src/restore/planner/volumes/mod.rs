@@ -2,25 +2,29 @@
 //! and a PVC whose volume is missing stays pending forever.
 
 pub(crate) mod bound_volumes;
+pub(crate) mod claim_users;
+pub(crate) mod detached_claims;
+pub(crate) mod rescue;
 pub(crate) mod storage_classes;
 pub(crate) mod volume_snapshots;
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use backup::opened::OpenedBackup;
 use backup::restore::RestoreAction;
 use bundle::{Item, ItemKind};
 use futures::{StreamExt, stream};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::api::kinds::ServedKinds;
 use crate::api::{ApiFailure, KubeApi};
 use crate::objects::name::{KindName, ObjectName};
-use crate::objects::normalize;
+use crate::objects::{normalize, terminating};
 use crate::restore::KubeOptions;
 use crate::restore::plan::{PlannedObject, SelectedObject};
-use crate::restore::rules::assigned_fields;
+use crate::restore::rules::{assigned_fields, decide, reclaim};
+use crate::restore::volume_plan::volume_name;
 
 /// Maximum number of concurrent volume lookups.
 const MAX_CONCURRENT_LOOKUPS: usize = 8;
@@ -33,6 +37,13 @@ impl PlannedObject {
         }
         let value: Value = serde_json::from_slice(&self.bytes).ok()?;
         value["spec"]["volumeName"].as_str().filter(|name| !name.is_empty()).map(str::to_owned)
+    }
+
+    /// Makes a PVC ask for a new volume.
+    pub(crate) fn clear_volume(&mut self) {
+        let mut value = self.value();
+        assigned_fields::clear_assigned(&self.name.kind, &mut value);
+        self.bytes = Arc::new(normalize::encode(&value));
     }
 }
 
@@ -75,37 +86,93 @@ pub(crate) fn claimed(objects: &[PlannedObject]) -> HashSet<String> {
     claims.filter_map(volume).collect()
 }
 
-/// Clears the volume of PVCs whose volume is neither present nor restored, or is now bound to
-/// another PVC.
-pub(crate) async fn free_claims(api: &KubeApi, kinds: &ServedKinds, objects: &mut [PlannedObject]) {
-    let Some(volumes) = kinds.get(&KindName::new("", "PersistentVolume")) else { return };
-    let claims = objects.iter().enumerate();
-    let claims = claims.filter_map(|(index, claim)| {
-        let volume = volumes.object(None, &claim.volume()?);
-        let is_restored = objects.binary_search_by(|object| object.name.cmp(&volume)).is_ok();
-        Some((index, claim.name.clone(), volume, is_restored))
-    });
-    let looks = claims.map(|(index, claim, volume, is_restored)| async move {
-        let is_lost = match volumes.read(api, &volume).await {
-            Ok(live) => {
-                let its_own = json!({ "spec": { "claimRef":
-                    { "namespace": claim.namespace, "name": claim.name } } });
-                assigned_fields::displaced_claim(&volume.kind, &live, &its_own).is_some()
-            }
-            Err(failure) => failure == ApiFailure::NotFound && !is_restored,
-        };
-        is_lost.then_some(index)
-    });
-    let lost: Vec<Option<usize>> = stream::iter(looks.collect::<Vec<_>>())
-        .buffer_unordered(MAX_CONCURRENT_LOOKUPS)
-        .collect()
-        .await;
-    for index in lost.into_iter().flatten() {
-        let claim = &mut objects[index];
-        let mut value: Value = serde_json::from_slice(&claim.bytes).unwrap_or_default();
-        assigned_fields::clear_assigned(&claim.name.kind, &mut value);
-        claim.bytes = Arc::new(normalize::encode(&value));
-        claim.remark =
-            "it gets a new volume, because its original volume is missing or bound to another PVC";
+/// Returns the other PVCs in the namespaces of the selected ones, if those may be replaced. A
+/// workload's PVCs are replaced together.
+pub(crate) fn sibling_claims(
+    backup: &OpenedBackup,
+    options: &KubeOptions,
+    objects: &[PlannedObject],
+) -> Vec<SelectedObject> {
+    let claims = objects.iter().filter(|it| options.reattaches_volumes && it.volume().is_some());
+    let namespaces: HashSet<&Option<String>> = claims.map(|it| &it.name.namespace).collect();
+    if namespaces.is_empty() {
+        return Vec::new();
     }
+    let known: HashSet<&ObjectName> = objects.iter().map(|object| &object.name).collect();
+    let sibling = |(index, item): (usize, &Item)| {
+        let name = ObjectName::parse(&item.key.path).filter(decide::is_claim)?;
+        let is_wanted = namespaces.contains(&name.namespace) && !known.contains(&name);
+        (is_wanted
+            && options.choice.matches_source(item)
+            && !options.choice.exclude.matches(&item.key.path))
+        .then_some(SelectedObject { index, name, is_dependency: true })
+    };
+    backup.manifest().items.iter().enumerate().filter_map(sibling).collect()
+}
+
+/// The volumes that PVCs have in the backup or in the cluster, by name.
+#[derive(Default)]
+pub(crate) struct LiveVolumes {
+    live: HashMap<String, Result<Value, ApiFailure>>,
+    /// The planned volumes whose reclaim policy is `Retain`.
+    retained: HashSet<String>,
+}
+
+impl LiveVolumes {
+    async fn read(&mut self, api: &KubeApi, kinds: &ServedKinds, mut names: BTreeSet<String>) {
+        let Some(kind) = kinds.get(&KindName::new("", "PersistentVolume")) else { return };
+        names.retain(|name| !self.live.contains_key(name));
+        let reads = stream::iter(names).map(|name| async move {
+            let live = kind.read(api, &volume_name(&name)).await;
+            (name, live)
+        });
+        self.live.extend(reads.buffer_unordered(MAX_CONCURRENT_LOOKUPS).collect::<Vec<_>>().await);
+    }
+
+    fn get(&self, name: &str) -> Option<&Result<Value, ApiFailure>> {
+        self.live.get(name)
+    }
+
+    fn is_retained_in_backup(&self, name: &str) -> bool {
+        self.retained.contains(name)
+    }
+
+    /// Returns whether a PVC could still get the data of this volume.
+    fn may_have_data(&self, name: &str) -> bool {
+        match self.get(name) {
+            Some(Ok(live)) => terminating::deletion_timestamp(live).is_none(),
+            Some(Err(ApiFailure::NotFound)) => self.is_retained_in_backup(name),
+            _ => true,
+        }
+    }
+}
+
+/// Reads the volumes of the PVCs. Clears the volume of those whose volume is neither present nor
+/// restored, or is now bound to another PVC.
+pub(crate) async fn free_claims(
+    api: &KubeApi,
+    kinds: &ServedKinds,
+    objects: &mut [PlannedObject],
+) -> LiveVolumes {
+    let mut volumes = LiveVolumes::default();
+    volumes.read(api, kinds, objects.iter().filter_map(PlannedObject::volume).collect()).await;
+    for index in 0..objects.len() {
+        let Some(volume) = objects[index].volume() else { continue };
+        let planned = objects.binary_search_by(|it| it.name.cmp(&volume_name(&volume))).ok();
+        if planned.is_some_and(|at| reclaim::is_retained(&objects[at].value())) {
+            volumes.retained.insert(volume.clone());
+        }
+        let claim = &mut objects[index];
+        let is_lost = match volumes.get(&volume) {
+            Some(Ok(live)) => reclaim::other_claim(live, &claim.name).is_some(),
+            Some(Err(ApiFailure::NotFound)) => planned.is_none(),
+            _ => false,
+        };
+        if is_lost {
+            claim.clear_volume();
+            claim.backup.lost_volume = Some(volume);
+            claim.remark = "it gets a new volume, because its original volume is missing or bound to another PVC";
+        }
+    }
+    volumes
 }

@@ -1,0 +1,248 @@
+//! Decides the action for PVCs that are terminating, or that no longer have their backed-up volume.
+//! Performs no I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use backup::restore::{Failure, FailureReason, RestoreAction};
+use serde_json::Value;
+
+use super::LiveVolumes;
+use super::claim_users::{ClaimUsers, is_irreplaceable, pod_names};
+use crate::api::ApiFailure;
+use crate::objects::name::ObjectName;
+use crate::restore::KubeOptions;
+use crate::restore::apply::rejections::{classify, describe_failure};
+use crate::restore::consequences::join_names;
+use crate::restore::plan::{ActionGround, KubePlan, LiveObject, PlannedObject};
+use crate::restore::rules::decide;
+
+/// How a live PVC relates to the volume that it has in the backup.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Detachment {
+    /// It has no volume yet, so an update can bind it.
+    Unbound,
+    /// Only a new PVC can have that volume.
+    Replaceable,
+    /// It has another volume, and the backed-up one is gone.
+    Lost,
+}
+
+/// The planned PVCs of one namespace that are detached from their volumes.
+pub(super) struct DetachedClaims<'a> {
+    pub(super) options: &'a KubeOptions,
+    pub(super) volumes: &'a LiveVolumes,
+    /// The live PVCs, as the server returned them.
+    pub(super) live: BTreeMap<usize, &'a Value>,
+    pub(super) users: Result<ClaimUsers, ApiFailure>,
+}
+
+/// Returns the failure for pods that must not be deleted.
+pub(crate) fn irreplaceable_pods<'a>(
+    pods: impl Iterator<Item = &'a Value>,
+) -> Option<(Failure, String)> {
+    let names = Some(pod_names(pods.filter(is_irreplaceable))).filter(|it| !it.is_empty())?;
+    let names = join_names(names);
+    let step = format!("delete these pods yourself, and create them again afterward: {names}");
+    Some((
+        FailureReason::Blocked.with_step(step),
+        format!("no controller would recreate these pods: {names}"),
+    ))
+}
+
+impl DetachedClaims<'_> {
+    /// Proposes the actions. `siblings` are the PVCs that were loaded only in case they share a
+    /// workload with a replaced one, and those that do are removed from it.
+    pub(super) fn decide(&self, plan: &mut KubePlan, siblings: &mut BTreeSet<ObjectName>) {
+        let states: BTreeMap<usize, Detachment> = self
+            .live
+            .keys()
+            .filter_map(|at| Some((*at, self.state(&plan.objects[*at], self.live[at])?)))
+            .collect();
+        let mut open = BTreeSet::new();
+        for (index, state) in &states {
+            let claim = &mut plan.objects[*index];
+            if *state != Detachment::Replaceable || !self.options.may_swap(&claim.name) {
+                self.keep(claim, self.live[index], *state);
+            } else if !siblings.contains(&claim.name) {
+                open.insert(*index);
+            }
+        }
+        while let Some(first) = open.pop_first() {
+            let is_swapped = |index: &usize| {
+                states.get(index) == Some(&Detachment::Replaceable)
+                    && self.options.may_swap(&plan.objects[*index].name)
+            };
+            let related = self.related_claims(plan, first, is_swapped);
+            let group: Vec<usize> = related.iter().copied().filter(is_swapped).collect();
+            let lost = related.iter().map(|index| &plan.objects[*index]).find(|it| {
+                it.backup.lost_volume.is_some() && it.target.uid.is_some()
+                    || plan.index_of(&it.name).and_then(|at| states.get(&at))
+                        == Some(&Detachment::Lost)
+            });
+            let obstacle = lost.map(|claim| {
+                let step = format!(
+                    "if its workload can run without the earlier data of {}, exclude that PVC",
+                    claim.path
+                );
+                let cause = format!("its workload also needs the earlier volume of {}", claim.path);
+                (FailureReason::Unrestorable.with_step(step), cause)
+            });
+            let obstacle = obstacle.or_else(|| {
+                group.iter().find_map(|at| self.obstacle(&plan.objects[*at], self.live[at]))
+            });
+            for index in &related {
+                open.remove(index);
+                siblings.remove(&plan.objects[*index].name);
+            }
+            for index in &group {
+                self.replace(&mut plan.objects[*index], self.live[index], obstacle.as_ref());
+            }
+            if obstacle.is_none() {
+                plan.volumes
+                    .swaps
+                    .push(group.iter().map(|at| plan.objects[*at].name.clone()).collect());
+            }
+        }
+    }
+
+    fn state(&self, claim: &PlannedObject, live: &Value) -> Option<Detachment> {
+        let volume = claim.volume()?;
+        Some(match (self.volumes.may_have_data(&volume), claim.target.is_terminating) {
+            (true, false) if live["spec"]["volumeName"].is_null() => Detachment::Unbound,
+            (true, _) => Detachment::Replaceable,
+            (false, false) => Detachment::Lost,
+            (false, true) => return None,
+        })
+    }
+
+    /// Returns the planned PVCs of the workloads that use `first`, or another PVC that is replaced
+    /// with it.
+    fn related_claims(
+        &self,
+        plan: &KubePlan,
+        first: usize,
+        is_swapped: impl Fn(&usize) -> bool,
+    ) -> BTreeSet<usize> {
+        let namespace = &plan.objects[first].name.namespace;
+        let claims = plan.objects.iter().enumerate();
+        let claims =
+            claims.filter(|(_, it)| decide::is_claim(&it.name) && it.name.namespace == *namespace);
+        let indexes: BTreeMap<&str, usize> =
+            claims.map(|(at, it)| (it.name.name.as_str(), at)).collect();
+        let names = Vec::from_iter(indexes.keys().copied());
+        let workloads =
+            self.users.as_ref().map(|it| it.claims_by_workload(&names)).unwrap_or_default();
+        let (mut related, mut queue) = (BTreeSet::from([first]), vec![first]);
+        while let Some(index) = queue.pop() {
+            let using =
+                workloads.iter().filter(|it| it.contains(plan.objects[index].name.name.as_str()));
+            let new = using.flatten().map(|name| indexes[name]).filter(|it| related.insert(*it));
+            queue.extend(new.filter(&is_swapped));
+        }
+        related
+    }
+
+    fn pods(&self, claim: &PlannedObject) -> Vec<&Value> {
+        self.users.iter().flat_map(|users| users.pods_using(&claim.name.name)).collect()
+    }
+
+    /// Returns why a PVC must not be replaced.
+    fn obstacle(&self, claim: &PlannedObject, live: &Value) -> Option<(Failure, String)> {
+        if let Err(failure) = &self.users {
+            return Some((
+                classify(failure),
+                format!("its pods are unknown: {}", describe_failure(failure)),
+            ));
+        }
+        if let Some(finalizer) = decide::foreign_finalizer(live) {
+            let step = format!(
+                "if its controller does not need it, remove the finalizer {finalizer} from {}",
+                claim.path
+            );
+            let cause = format!("the finalizer {finalizer} of {} may delete data", claim.path);
+            return Some((FailureReason::Blocked.with_step(step), cause));
+        }
+        irreplaceable_pods(self.pods(claim).into_iter())
+    }
+
+    /// Describes the difference, with the names of both volumes.
+    fn describe(&self, claim: &PlannedObject, live: &Value) -> String {
+        let earlier = claim.volume().unwrap_or_default();
+        let place = match (self.volumes.may_have_data(&earlier), self.volumes.get(&earlier)) {
+            (false, _) => "no longer exists",
+            (_, Some(Ok(_))) => "still exists",
+            (_, Some(Err(ApiFailure::NotFound))) => "was retained, so its disk may still exist",
+            _ => "cannot be read",
+        };
+        let now = match live["spec"]["volumeName"].as_str() {
+            _ if claim.target.is_terminating => claim.reason.clone(),
+            Some(volume) => format!("it now uses the volume {volume}"),
+            None => "it has no volume yet".to_owned(),
+        };
+        format!("{now}; its volume in the backup, {earlier}, {place}")
+    }
+
+    fn replace(
+        &self,
+        claim: &mut PlannedObject,
+        live: &Value,
+        obstacle: Option<&(Failure, String)>,
+    ) {
+        let state = self.describe(claim, live);
+        if let Some((failure, cause)) = obstacle {
+            return claim
+                .refuse(failure.clone(), format!("{state}; it is not replaced, because {cause}"));
+        }
+        let pods = match pod_names(self.pods(claim).into_iter()) {
+            pods if pods.is_empty() => String::new(),
+            pods => format!(", and these pods are deleted: {}", join_names(pods)),
+        };
+        let reason = format!("{state}; it is replaced with a PVC for that volume{pods}");
+        claim.target.is_swapped =
+            claim.propose(ActionGround::Obstacle, RestoreAction::Overwrite, reason);
+        if claim.target.live.is_none() {
+            claim.target.live = claim.kind.as_ref().map(|kind| LiveObject::of(kind, live.clone()));
+        }
+    }
+
+    /// Decides the action for a PVC that is not replaced.
+    fn keep(&self, claim: &mut PlannedObject, live: &Value, state: Detachment) {
+        let mut reason = self.describe(claim, live);
+        let is_overwritten = claim.action == RestoreAction::Overwrite && !claim.is_dependency;
+        let failure: Failure = match state {
+            Detachment::Unbound if is_overwritten || self.options.may_swap(&claim.name) => {
+                claim.propose(ActionGround::Completion, RestoreAction::Overwrite, reason);
+                return;
+            }
+            _ if claim.target.is_terminating => {
+                let pods = self.pods(claim);
+                let names = join_names(pod_names(pods.iter().copied()));
+                if !pods.is_empty() {
+                    reason += &format!("; these pods still use it: {names}");
+                }
+                match irreplaceable_pods(pods.iter().copied()) {
+                    Some(_) => FailureReason::Terminating.with_step(format!(
+                        "stop the pods that use it ({names}), and wait until it is deleted"
+                    )),
+                    None if decide::foreign_finalizer(live).is_some() || self.options.is_undo() => {
+                        FailureReason::Terminating.into()
+                    }
+                    None => FailureReason::VolumeDetached.into(),
+                }
+            }
+            _ if state == Detachment::Lost || self.options.is_undo() => {
+                FailureReason::Unrestorable.into()
+            }
+            _ => FailureReason::VolumeDetached.into(),
+        };
+        if is_overwritten || claim.target.is_terminating {
+            return claim.refuse(failure, reason);
+        }
+        let action = if claim.is_dependency { RestoreAction::Skip } else { claim.action };
+        if failure.reason == FailureReason::VolumeDetached {
+            reason += self.options.for_reader("; returning to it needs --reattach-volumes", "");
+            claim.refusal = Some(failure);
+        }
+        claim.propose(ActionGround::Obstacle, action, reason);
+    }
+}

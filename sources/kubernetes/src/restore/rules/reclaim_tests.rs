@@ -1,0 +1,43 @@
+use super::*;
+
+fn apply(volume: &mut Value, patch: Option<VolumePatch>) -> bool {
+    patch.inspect(|(patch, _)| json_patch::merge(volume, patch)).is_some()
+}
+
+fn claim(uid: &str) -> Value {
+    json!({"metadata": {"uid": uid}, "spec": {"volumeName": "disk"}, "status": {"phase": "Bound"}})
+}
+
+fn volume(policy: &str) -> Value {
+    json!({"metadata": {"name": "disk"}, "status": {"phase": "Bound"},
+        "spec": {POLICY: policy, "claimRef": {"namespace": "shop", "name": "data", "uid": "1"}}})
+}
+
+#[test]
+fn only_a_replaced_policy_returns_and_only_for_a_new_bound_claim() {
+    let name = ObjectName::parse(b"core/PersistentVolumeClaim/shop/data").unwrap();
+    for (policy, is_replaced) in [("Delete", true), ("Recycle", true), ("Retain", false)] {
+        let mut disk = volume(policy);
+        let patch = retention(&disk);
+        assert_eq!(apply(&mut disk, patch), is_replaced);
+        assert!(is_retained(&disk) && retention(&disk).is_none());
+        assert!(earlier_policy(&disk, &claim("1")).is_none(), "the PVC may still be deleted");
+        assert!(earlier_policy(&disk, &claim("2")).is_none(), "the volume is released");
+
+        assert!(reservation(&disk, &name, Some("1")).is_none() && release(&disk, &name).is_none());
+        let patch = reservation(&disk, &name, Some("2"));
+        assert!(apply(&mut disk, patch) && release(&disk, &name).is_some());
+        assert!(earlier_policy(&disk, &claim("2")).is_none(), "the volume is only reserved");
+
+        disk["spec"]["claimRef"]["uid"] = "2".into();
+        let mut deleted = claim("2");
+        deleted["metadata"]["deletionTimestamp"] = "2027-01-01T00:00:00Z".into();
+        assert!(earlier_policy(&disk, &deleted).is_none());
+        let mut rescued_again = disk.clone();
+        apply(&mut rescued_again, retention(&disk));
+        assert!(earlier_policy(&rescued_again, &claim("2")).is_none());
+
+        let patch = earlier_policy(&disk, &claim("2"));
+        assert_eq!((apply(&mut disk, patch), text(&disk["spec"][POLICY])), (is_replaced, policy));
+    }
+}

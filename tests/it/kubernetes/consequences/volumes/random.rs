@@ -1,0 +1,253 @@
+//! Causes two random accidents in a namespace, and follows the printed advice after each. No volume may
+//! lose its file, and each PVC must get its volume back. `STRONGROOM_RESTORE_SEEDS` selects the seeds.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use fastrand::Rng;
+use tests::servers::kube::proxy::{KubeProxy, KubeProxyFault};
+use tests::text;
+use tests::wait::until_true;
+
+use super::{User, simulate, start_cluster};
+use crate::advice::driver::{Ending, Printed, World, follow};
+use crate::kubernetes::shell::assert_mentions;
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Accident {
+    /// A pod still uses the PVC.
+    ClaimDeleted,
+    /// The pods are still stopping.
+    NamespaceDeleted,
+    /// Git has created the namespace again, with new volumes.
+    Recreated,
+    /// The operator's StatefulSet has grown since the backup.
+    Grown,
+}
+
+const ACCIDENTS: [Accident; 4] =
+    [Accident::ClaimDeleted, Accident::NamespaceDeleted, Accident::Recreated, Accident::Grown];
+/// The writes of a replacement, at one of which it may be killed.
+const WRITES: [[&str; 2]; 4] = [
+    ["PATCH", "/persistentvolumes/"],
+    ["DELETE", "/persistentvolumeclaims/"],
+    ["DELETE", "/pods/"],
+    ["PATCH", "/persistentvolumeclaims/"],
+];
+
+struct History<'a> {
+    user: User<'a>,
+    random: Rng,
+    /// The PVCs' volumes before the last replacement, if that ran in one piece.
+    before_swap: Option<BTreeMap<String, String>>,
+    /// Whether a user, rather than a restore, has set a volume to `Retain`.
+    has_retained: bool,
+    counts: &'a mut BTreeMap<&'static str, usize>,
+}
+
+impl History<'_> {
+    fn choose<'t>(&mut self, options: &[&'t str]) -> &'t str {
+        options[self.random.usize(..options.len())]
+    }
+
+    fn count(&mut self, step: &'static str) {
+        *self.counts.entry(step).or_default() += 1;
+    }
+
+    /// Runs a command until it sends a random write, and kills it there.
+    async fn interrupt(&mut self, command: &str) {
+        let (write, passing) = (WRITES[self.random.usize(..WRITES.len())], self.random.usize(..3));
+        let proxy = KubeProxy::start(self.user.simulation.server).await;
+        proxy.add_after(passing, &write, usize::MAX, KubeProxyFault::Held(Arc::default()));
+        let (program, kubeconfig) = (tests::host::binary::strongroom(), proxy.kubeconfig());
+        let command = command.replacen("strongroom", text(&program), 1);
+        let script = format!("{command} --kubeconfig {} & echo $! > pid; wait", text(&kubeconfig));
+        let terminal = &self.user.terminal;
+        let kill = async {
+            until_true("the write is held", async || proxy.seen(&write).len() > passing).await;
+            terminal.script("kill -9 $(cat pid)").await;
+            println!("killed at {write:?} {passing}");
+            std::future::pending::<()>().await;
+        };
+        tokio::select! { _ = terminal.attempt(&script) => {}, () = kill => {} }
+        self.user.simulation.settle().await;
+        self.count("interruptions");
+    }
+
+    async fn cause(&mut self, accident: Accident) {
+        let script = match accident {
+            Accident::ClaimDeleted => format!("k delete pvc --wait=false {}", self.choose(&["data-db-0", "wal-db-1 data-db-1", "--all"])),
+            Accident::NamespaceDeleted => {
+                self.user.simulation.holds_pods.set(true);
+                "kubectl delete namespace $NS --wait=false".to_owned()
+            }
+            Accident::Recreated => {
+                self.has_retained = true;
+                r#"kubectl patch pv $(k get pvc -o 'jsonpath={..volumeName}') -p '{"spec": {"persistentVolumeReclaimPolicy": "Retain"}}'
+                   kubectl delete namespace $NS; deploy; operate"#.to_owned()
+            }
+            Accident::Grown => "merge \"{spec: {size: $(($(k get widget search -o 'jsonpath={.spec.size}') + 1))}}\" widget search".to_owned(),
+        };
+        self.user.script(&script).await;
+        if self.random.bool() {
+            self.user.script("backup").await;
+        }
+    }
+
+    async fn recover_from(&mut self, accident: Accident) {
+        println!("== {accident:?}");
+        let (volumes, policies) = (self.user.volumes().await, self.user.policies().await);
+        let backup = self.user.script("backup; jq .sequence backup.json").await;
+        (self.before_swap, self.has_retained) = (None, false);
+        self.cause(accident).await;
+        let intact = self.user.inventory().await;
+        assert!(volumes.values().all(|it| intact.contains(it)), "the accident erased a volume");
+        // Git may be faster than the user.
+        self.user.terminal.repair =
+            format!("await lacks namespace $NS; {}", self.choose(&["", "deploy; operate"]));
+
+        let selection = match accident {
+            Accident::Grown => {
+                self.choose(&["-n $NS", "widget/search -n $NS", "sts/search -n $NS"])
+            }
+            Accident::NamespaceDeleted => "-n $NS",
+            _ => self.choose(&[
+                "-n $NS",
+                "-n $NS",
+                "-n $NS --kind pvc",
+                "--include \"/*/*/$NS/*\" --include 'core/PersistentVolume/*'",
+            ]),
+        };
+        let policy = self.choose(&[
+            "",
+            "",
+            "--on-conflict overwrite",
+            "--on-conflict recreate",
+            "--on-conflict skip",
+        ]);
+        let command = format!("restore --backup {backup} {selection} {policy}");
+        let previews = self.random.u8(..3) == 0;
+        if previews {
+            let preview = self.user.run(&format!("{command} --dry-run")).await;
+            let first = preview.advice.lines().next().unwrap_or_default();
+            if matches!(accident, Accident::ClaimDeleted | Accident::NamespaceDeleted)
+                && policies == "Delete"
+            {
+                assert_mentions(first, &["kubectl patch pv"]);
+                self.run(first.split('`').nth(1).unwrap()).await;
+                // The user may now do anything.
+                if self.random.bool() {
+                    self.user.simulation.holds_pods.set(false);
+                    self.user.script("k delete pods --all").await;
+                }
+                self.count("previews");
+            }
+        }
+        let printed = self.run(&command).await;
+        let alternatives = printed.alternatives();
+        let choice = match accident {
+            // The first one allows the loss.
+            Accident::Grown if printed.is_success || alternatives.len() == 1 => usize::MAX,
+            Accident::Grown => alternatives.len() - 1,
+            _ => alternatives.iter().position(|it| !it.is_preview()).unwrap_or_default(),
+        };
+        if choice != usize::MAX {
+            assert_eq!(follow(self, printed, choice).await, Ending::Success);
+        }
+        assert_eq!(
+            &intact - &self.user.inventory().await,
+            BTreeSet::new(),
+            "these volumes were erased"
+        );
+        let now = self.user.volumes().await;
+        assert!(
+            volumes.iter().all(|(claim, volume)| now.get(claim) == Some(volume)),
+            "{volumes:#?} {now:#?}"
+        );
+        if !self.has_retained && accident != Accident::Grown {
+            assert_eq!(self.user.policies().await, policies);
+        }
+        self.count("rescues");
+        if let Some(before) = self.before_swap.take().filter(|_| self.random.bool()) {
+            let undone = self.user.run("undo --on-conflict skip").await;
+            assert!(undone.is_success || undone.reasons == ["holds-data"], "{undone:#?}");
+            assert_eq!(self.user.volumes().await, before);
+            assert_eq!(
+                &intact - &self.user.inventory().await,
+                BTreeSet::new(),
+                "the undo erased these volumes"
+            );
+            self.count("undos");
+        }
+    }
+}
+
+impl World for History<'_> {
+    async fn run(&mut self, command: &str) -> Printed {
+        self.has_retained |= command.contains("kubectl patch pv");
+        if command.contains("--reattach-volumes") {
+            self.count("replacements");
+            if self.random.u8(..3) == 0 {
+                self.interrupt(command).await;
+            } else if self
+                .user
+                .terminal
+                .script("k get pvc -o 'jsonpath={..deletionTimestamp}'")
+                .await
+                .is_empty()
+            {
+                self.before_swap = Some(self.user.volumes().await);
+            }
+        }
+        self.user.run(command).await
+    }
+
+    async fn repair(&mut self) {
+        self.user.repair().await;
+    }
+
+    async fn inventory(&mut self) -> BTreeSet<String> {
+        self.user.inventory().await
+    }
+}
+
+#[tests::second_tier]
+async fn kubernetes_random_restores_rescue_every_volume() {
+    let seeds = std::env::var("STRONGROOM_RESTORE_SEEDS").unwrap_or_else(|_| "0..4".to_owned());
+    let (first, end) = seeds.split_once("..").expect("the seeds are a range");
+    let (seeds, mut counts) =
+        (first.parse().unwrap()..end.parse::<usize>().unwrap(), BTreeMap::new());
+    // Each cluster serves a few seeds, which keeps its lists short.
+    for batch in Vec::from_iter(seeds.clone()).chunks(4) {
+        let Some(shell) = start_cluster("kubernetes_random_restores_rescue_every_volume").await
+        else {
+            return;
+        };
+        let simulation = simulate(&shell);
+        let test = async {
+            for &seed in batch {
+                println!("seed {seed}");
+                let mut random = Rng::with_seed(seed as u64);
+                let class = if random.u8(..4) == 0 { "retain" } else { "delete" };
+                let accidents = [seed % ACCIDENTS.len(), random.usize(..ACCIDENTS.len())]
+                    .map(|it| ACCIDENTS[it]);
+                let user = User::new(&shell, &simulation, &format!("seed{seed}"), class);
+                user.script("deploy; operate").await;
+                let mut history = History {
+                    user,
+                    random,
+                    before_swap: None,
+                    has_retained: false,
+                    counts: &mut counts,
+                };
+                for accident in accidents {
+                    history.recover_from(accident).await;
+                }
+            }
+        };
+        simulation.run(test).await;
+    }
+    assert!(counts["rescues"] > 0, "{counts:?}");
+    let counts = Vec::from_iter(counts.iter().map(|(step, number)| format!("{number} {step}")));
+    println!("{} volume seeds passed: {}", seeds.count(), counts.join(", "));
+}
