@@ -310,12 +310,13 @@ impl Advice {
                 let overwrites = self.failures.keys().any(|it| it.reason == Reason::Conflict);
                 let (loss, others) = match overwrites {
                     true => (
-                        "the PVCs and their pods will be replaced, and the other items saved and overwritten, but every volume is kept",
+                        "the PVCs and their pods will be replaced, and the other items saved and overwritten, but the volumes of those PVCs are kept",
                         " and restore everything",
                     ),
-                    false => {
-                        ("the PVCs and their pods will be replaced, but every volume is kept", "")
-                    }
+                    false => (
+                        "the PVCs and their pods will be replaced, but the volumes of those PVCs are kept",
+                        "",
+                    ),
                 };
                 let change = Change::ReattachVolumes { claims: items.to_vec(), overwrites };
                 vec![(

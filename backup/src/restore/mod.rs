@@ -208,6 +208,16 @@ impl<'p> RestorePlan<'p> {
         refused + self.validations.iter().map(|it| it.failures.len() as u64).sum::<u64>()
     }
 
+    /// Takes the steps of [`Self::precautions`] ahead of the rest, unless the restore cannot start.
+    #[proto::boxed]
+    pub async fn take_precautions(&mut self, writes: &WriteLog) -> Result<(), RestoreError> {
+        let can_start = self.conflicts() == 0;
+        for part in self.parts.iter_mut().filter(|_| can_start) {
+            part.take_precaution(writes.for_target(&part.destination())).await?;
+        }
+        Ok(())
+    }
+
     /// Executes the plan and returns a report for each part.
     ///
     /// Returns [`RestoreError::Conflicts`] before any target is modified, and fails before

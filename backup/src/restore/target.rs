@@ -209,6 +209,10 @@ pub trait TargetRestore {
     fn reviewed_state(&self) -> RestoreStep<'_, ReviewedState> {
         Box::pin(async { Ok(ReviewedState::default()) })
     }
+    /// Takes the step of [`Self::precaution`] ahead of the rest, because saving data can take long.
+    fn take_precaution(&mut self, _writes: WriteLog) -> RestoreStep<'_, ()> {
+        Box::pin(async { Ok(()) })
+    }
     /// Saves the data about to be overwritten and returns its location (invariant P1). No target
     /// has been changed at this stage.
     fn save_existing<'a>(

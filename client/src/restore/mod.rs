@@ -357,7 +357,7 @@ impl<'a> RestoreContext<'a> {
     async fn write_targets<'p>(
         &self,
         opened: &OpenedBackup,
-        plan: RestorePlan<'p>,
+        mut plan: RestorePlan<'p>,
         audit: &RestoreAudit<'_>,
         log: &WriteLog,
         journal: &JournalWriter<'_>,
@@ -365,6 +365,7 @@ impl<'a> RestoreContext<'a> {
         self.observer.writing(log);
         self.session.set_interrupt_message("the restore was interrupted")?;
         audit.record_start(&plan).await;
+        plan.take_precautions(log).await?;
         let newest = safety_backup::find_or_take(self, opened, &plan).await;
         let (bar, progress) = self.session.byte_progress();
         let run =

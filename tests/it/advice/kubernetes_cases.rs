@@ -106,7 +106,7 @@ pub(super) const CHOICES: &[Case] = &[
         alternatives: 4,
         finally: &[
             "k get pvc data | grep $NS-old; [ $(value other) = old ]",
-            "k get pvc data | grep $NS-old",
+            "k get pvc data | grep $NS-new",
             "k get pvc data | grep $NS-old; [ $(value other) = old ]",
             "k get pvc data | grep $NS-old; [ $(value other) = new ]",
         ],

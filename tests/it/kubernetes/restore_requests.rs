@@ -306,7 +306,8 @@ async fn request_obeys_rbac_and_keeps_volumes() {
             "Conflict",
         )
         .await;
-    assert!(!status.to_string().contains("--"), "{status:#}");
+    let texts = format!("{}{}", status["message"], status["objects"]);
+    assert!(!texts.contains("--"), "{status:#}");
     assert_eq!(site.run("value shop web").await, "two");
 
     let status = site.request("shop", &with(overwrite(&good, 2), "include", some), "Partial").await;

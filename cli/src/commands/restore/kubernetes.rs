@@ -41,7 +41,7 @@ pub(crate) struct KubernetesArgs {
     #[arg(long)]
     allow_data_loss: bool,
     /// Replace PVCs that are terminating or use another volume, and delete their pods, to return to
-    /// the volumes in the backup. Every volume is kept
+    /// the volumes in the backup. Their current volumes are kept
     #[arg(long, conflicts_with = "map_namespace")]
     reattach_volumes: bool,
     /// Restore a namespace under another name (repeatable)

@@ -301,8 +301,10 @@ impl RestoreObserver for RestorePrinter<'_> {
         if self.context.screen.is_json() {
             return Ok(());
         }
-        // A restore that starts takes these steps itself.
-        let is_idle = self.arguments.dry_run || self.arguments.diff || plan.conflicts() > 0;
+        // A restore that starts without a question takes these steps itself.
+        let RestoreArgs { dry_run, diff, kubernetes, .. } = self.arguments;
+        let is_idle =
+            *dry_run || *diff || plan.conflicts() > 0 || kubernetes.prune && !kubernetes.yes;
         let precautions = plan.precautions().into_iter().filter(|_| is_idle);
         let mut text: String = precautions
             .map(|it| format!("warning: {}\n", ::backup::text::escape::plain(&it)))

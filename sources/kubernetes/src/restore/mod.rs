@@ -29,7 +29,7 @@ use backup::restore::{
     ConflictPolicy, ExtraItem, FailureReason, ItemDifference, ItemOutcome, JournalRecord,
     MissingAgent, PlannedItemView, RestoreError, RestoreItemSelection, RestoreOptions, RestoreRun,
     RestoreStep, RestoreTarget, ReviewedState, SafetyCopy, TargetFit, TargetReport, TargetRestore,
-    TerminatingItem, contents, hold,
+    TerminatingItem, WriteLog, contents, hold,
 };
 use bundle::{Item, ItemKind, Keyring};
 use proto_types::Code;
@@ -320,11 +320,14 @@ impl TargetRestore for KubernetesRestore<'_> {
     fn precaution(&self) -> Option<String> {
         let volumes = Some(&self.plan.volumes.endangered).filter(|it| !it.is_empty())?;
         let names: String = volumes.iter().map(|name| quoted(name) + " ").collect();
+        let has_step = |name: &String| {
+            self.plan.volumes.steps.contains_key(&volume_plan::volume_name(name).to_string())
+        };
         let patch = r#"'{"spec":{"persistentVolumeReclaimPolicy":"Retain"}}'"#;
         Some(format!(
             "an unfinished deletion is about to erase {}; to keep the data, {}run `{}` now",
             proto_types::count(volumes.len() as u64, "volume"),
-            self.options.for_reader("", "ask a cluster admin to "),
+            if volumes.iter().all(has_step) { "" } else { "ask a cluster admin to " },
             self.options.kubectl(&format!("patch pv {names}-p {patch}"))
         ))
     }
@@ -388,6 +391,14 @@ impl TargetRestore for KubernetesRestore<'_> {
         true
     }
 
+    fn take_precaution<'a>(&'a mut self, writes: WriteLog) -> RestoreStep<'a, ()> {
+        Box::pin(async move {
+            self.plan.api.write_log = Some(writes);
+            self.plan.volumes.early = apply::retain_doomed(&self.plan).await;
+            Ok(())
+        })
+    }
+
     fn save_existing<'a>(
         &'a mut self,
         run: &'a RestoreRun<'_>,
@@ -421,6 +432,7 @@ impl TargetRestore for KubernetesRestore<'_> {
             let mut applied =
                 apply::apply(&self.plan, self.options.on_conflict, false, run).await?;
             self.plan.volumes.endangered.retain(|name| !applied.volumes.retained.contains(name));
+            applied.volumes.prepend(std::mem::take(&mut self.plan.volumes.early));
             // The journal and the report share one read of the objects.
             run.progress.on(ProgressEvent::begin(Phase::Comparing));
             apply::compare(&self.plan, &mut applied).await;

@@ -1,9 +1,9 @@
 //! Plans a restore that has the permissions of one namespace's ServiceAccount.
 
 use backup::opened::OpenedBackup;
-use backup::restore::{RestoreAction, RestoreError, RestoreOptions};
+use backup::restore::{RestoreError, RestoreOptions};
 
-use super::{KubeOptions, KubernetesRestore, KubernetesTarget, RestoreCaller};
+use super::{KubeOptions, KubernetesRestore, KubernetesTarget, PlannedObject, RestoreCaller};
 use crate::{ApiFailure, KindName, KubeApi, KubeConnection, ObjectName};
 
 /// Returns the command that reattaches the volumes of PVCs in one namespace, given by their paths.
@@ -42,7 +42,15 @@ pub(crate) async fn plan_in_namespace<'p>(
         return Ok(restore);
     };
     let mut pending = Vec::new();
-    for claim in plan.objects.iter().filter(|it| it.action == RestoreAction::Create) {
+    let is_unbound = |claim: &&PlannedObject| {
+        claim.action.writes()
+            && claim
+                .target
+                .live
+                .as_ref()
+                .is_none_or(|it| it.value()["spec"]["volumeName"].is_null())
+    };
+    for claim in plan.objects.iter().filter(is_unbound) {
         let Some(volume) = claim.volume() else { continue };
         let volume = volumes.read(agent, &volumes.object(None, &volume)).await;
         if !volume.is_ok_and(|it| it["spec"]["claimRef"]["uid"].is_null()) {
@@ -53,7 +61,7 @@ pub(crate) async fn plan_in_namespace<'p>(
     if !pending.is_empty() {
         let command = admin_command(&backup.info().id().to_string(), &pending);
         let claims = pending.join(", ");
-        plan.warnings.insert(0, format!("a cluster admin must run `{command}`, because {claims} stays Pending until its volume is reattached"));
+        plan.warnings.insert(0, format!("{claims} stays Pending until a cluster admin reattaches its volume with `{command}`"));
     }
     Ok(restore)
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use backup::restore::{PlannedItemView, RestoreAction};
 
+use super::apply::VolumeResults;
 use super::plan::{ActionGround, KubePlan, PlannedObject};
 use crate::objects::name::{KindName, ObjectName};
 
@@ -15,6 +16,8 @@ pub(super) struct VolumePlan {
     pub(super) endangered: BTreeSet<String>,
     /// The PVCs that are replaced to bind them to their earlier volumes, grouped by workload.
     pub(super) swaps: Vec<Vec<ObjectName>>,
+    /// The results of the steps that preceded the safety copy.
+    pub(super) early: VolumeResults,
 }
 
 /// The changes to one existing volume.

@@ -269,6 +269,13 @@ impl RestoreStatus {
         }
         let is_untouched = result.is_ok() && self.objects.iter().all(|it| it.action == "Skip")
             || reason == "Partial" && !self.writes.has_changes();
+        let is_new_claim = |it: &ObjectStatus| {
+            it.action == "Create" && it.name.starts_with("persistentvolumeclaim/")
+        };
+        if self.previous_backup.is_some() && !is_untouched && self.objects.iter().any(is_new_claim)
+        {
+            sentences.push("Deleting a created PVC can erase its volume, so keep the PVCs if you reverse this.".to_owned());
+        }
         let has_release = self.objects.iter().any(|it| it.name.contains(HELM_RECORD_PREFIX));
         sentences.push(match self.previous_backup.as_ref().filter(|_| !is_untouched) {
             None => "Nothing was changed.".to_owned(),

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use ::kube::api::DeleteParams;
 use backup::restore::{FailureReason, ItemOutcome, RestoreAction};
 use futures::future::join_all;
+use futures::{StreamExt, stream};
 use serde_json::{Value, json};
 
 use super::volume_steps::{StepFailure, step_failure};
@@ -30,6 +31,7 @@ use crate::restore::volume_plan::volume_name;
 const DELETION_DEADLINE: Duration = Duration::from_secs(90);
 /// Timeout for a quota to stop counting the deleted PVC.
 const QUOTA_DEADLINE: Duration = Duration::from_secs(30);
+const MAX_CONCURRENT_WORKLOADS: usize = 16;
 const POD_INTERVAL: Duration = Duration::from_secs(2);
 const QUOTA_MESSAGE: &str = "exceeded quota";
 
@@ -42,7 +44,11 @@ impl PlannedObject {
 
 impl PlanExecutor<'_> {
     pub(super) async fn swap_claims(&self, done: &mut BTreeMap<usize, ObjectResult>) {
-        let swaps = self.plan.volumes.swaps.iter().map(|names| async move {
+        if self.plan.volumes.swaps.is_empty() {
+            return;
+        }
+        let volumes = &self.plan.list_live(&KindName::new("", "PersistentVolume"), None).await;
+        let swaps = stream::iter(&self.plan.volumes.swaps).map(|names| async move {
             let indexes: Vec<usize> =
                 names.iter().filter_map(|it| self.plan.index_of(it)).collect();
             let claims: Vec<&PlannedObject> =
@@ -52,12 +58,13 @@ impl PlanExecutor<'_> {
             if !indexes.iter().any(|index| is_due(&index)) {
                 return Vec::new();
             }
-            let started = &self.start_swap(&claims).await;
+            let started = &self.start_swap(&claims, volumes).await;
             join_all(indexes.iter().filter(is_due).map(|index| async move {
                 let result = match started {
-                    Err((failure, note)) => {
-                        ObjectResult::failed(failure.clone(), format!("it is not replaced: {note}"))
-                    }
+                    Err((failure, note)) => ObjectResult::failed(
+                        failure.clone(),
+                        format!("its replacement stopped: {note}"),
+                    ),
                     Ok(_) if self.dry_run => ObjectResult::new(ItemOutcome::Recreated, ""),
                     Ok(grace) => self.finish_swap(&self.plan.objects[*index], *grace).await,
                 };
@@ -65,17 +72,21 @@ impl PlanExecutor<'_> {
             }))
             .await
         });
-        done.extend(join_all(swaps).await.into_iter().flatten());
+        done.extend(swaps.buffer_unordered(MAX_CONCURRENT_WORKLOADS).concat().await);
     }
 
     /// Checks everything, secures the volumes, and deletes the PVCs and their pods. Returns the
     /// longest grace period of those.
-    async fn start_swap(&self, claims: &[&PlannedObject]) -> Result<Duration, StepFailure> {
+    async fn start_swap(
+        &self,
+        claims: &[&PlannedObject],
+        volumes: &Result<Vec<Value>, ApiFailure>,
+    ) -> Result<Duration, StepFailure> {
         if let Some(other) = claims.iter().find(|it| it.action == RestoreAction::Skip) {
             let note = format!("its workload also uses {}, which is skipped", other.path);
             return Err((FailureReason::Conflict.into(), note));
         }
-        if self.plan.validation.is_read_only {
+        if self.dry_run && self.plan.validation.is_read_only {
             return Ok(Duration::ZERO);
         }
         let users = self.users_of(claims[0]).await?;
@@ -88,15 +99,31 @@ impl PlanExecutor<'_> {
         for claim in claims {
             let (Some(kind), mut value) = (&claim.kind, claim.value()) else { continue };
             let _ = self.resolve_owners(&claim.name, &mut value).await;
+            // A quota still counts the current PVC, so only an increase in storage must fit.
+            let growth = claim
+                .target
+                .live
+                .as_ref()
+                .and_then(|live| volume::request_growth(&live.value(), &value));
+            if let Some(bytes) = growth {
+                value["spec"]["resources"]["requests"]["storage"] = bytes.to_string().into();
+            }
+            let is_final =
+                |message: &str| growth.is_some() && message.contains("requests.storage=");
             match checker.check_recreate(claim, kind, &value).await {
-                Err(ApiFailure::Invalid(message)) if message.contains(QUOTA_MESSAGE) => {}
+                Err(ApiFailure::Invalid(message))
+                    if message.contains(QUOTA_MESSAGE) && !is_final(&message) => {}
                 checked => {
                     checked.map_err(|it| step_failure(&format!("create {}", claim.path), &it))?
                 }
             }
         }
         self.delete_claims(&checker, claims, &pods).await?;
-        self.secure_volumes(claims).await?;
+        self.secure_volumes(
+            claims,
+            volumes.as_ref().map_err(|it| step_failure("list the volumes", it))?,
+        )
+        .await?;
         if !self.dry_run {
             self.delete_claims(&self.sender, claims, &pods).await?;
         }
@@ -112,7 +139,11 @@ impl PlanExecutor<'_> {
     }
 
     /// Retains all volumes of the PVCs, and leaves only the earlier ones for their successors.
-    async fn secure_volumes(&self, claims: &[&PlannedObject]) -> Result<(), StepFailure> {
+    async fn secure_volumes(
+        &self,
+        claims: &[&PlannedObject],
+        all: &[Value],
+    ) -> Result<(), StepFailure> {
         let is_predicted = |volume: &String| {
             let planned = self.plan.index_of(&volume_name(volume));
             self.dry_run
@@ -127,8 +158,7 @@ impl PlanExecutor<'_> {
                 self.retain(&volume).await?;
             }
         }
-        let all = self.plan.list_live(&KindName::new("", "PersistentVolume"), None).await;
-        let all = all.map_err(|it| step_failure("list the volumes", &it))?;
+
         for claim in claims {
             let reserved = all.iter().filter(|it| reclaim::release(it, &claim.name).is_some());
             let reserved = reserved.map(|it| text(&it["metadata"]["name"]));

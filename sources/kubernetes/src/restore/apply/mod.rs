@@ -12,6 +12,7 @@ mod idle_autoscalers;
 mod owners;
 pub(crate) mod pause;
 mod prerequisites;
+mod reclaim_policies;
 mod recreate;
 pub(crate) mod recreate_journal;
 pub(crate) mod rejections;
@@ -48,7 +49,7 @@ use self::rejections::{classify, describe_failure, explain, is_immutable};
 use super::plan::{DeletionTime, KubePlan, PlannedObject, served};
 
 use self::validation::{PlainDataResults, Prediction};
-use self::volume_steps::VolumeResults;
+pub(super) use self::volume_steps::VolumeResults;
 use self::withheld::MissingObjects;
 use self::writer::KubeObjectWriter;
 use crate::api::kinds::{ServedKind, ServedKinds};
@@ -90,21 +91,7 @@ pub(super) async fn apply(
     run: &RestoreRun<'_>,
 ) -> Result<AppliedPlan, RestoreError> {
     let started = Instant::now();
-    let work = PlanExecutor {
-        api: &plan.api,
-        sender: KubeObjectWriter::new(&plan.api, dry_run),
-        plan,
-        policy,
-        dry_run,
-        kinds: RwLock::new(plan.kinds.clone()),
-        uids: RwLock::default(),
-        room_kib: Semaphore::new(MAX_CONCURRENT_KIB as usize),
-        ranges_since: OnceLock::new(),
-        owned: Mutex::default(),
-        earlier: RwLock::default(),
-        plain_data: PlainDataResults::default(),
-        volumes: Default::default(),
-    };
+    let work = PlanExecutor::new(plan, policy, dry_run);
     let mut done: BTreeMap<usize, ObjectResult> = BTreeMap::new();
     let total = plan.objects.iter().filter(|object| object.action.writes()).count() as u64;
     let mut event =
@@ -185,6 +172,13 @@ pub(super) async fn apply(
     let kinds = work.kinds.read().await.clone();
     deletions.finish(plan, &done, dry_run).await;
     Ok(AppliedPlan { done, kinds, started, deletions, volumes, compared: 0 })
+}
+
+/// Performs only the steps that cannot wait until the existing objects are saved.
+pub(super) async fn retain_doomed(plan: &KubePlan) -> VolumeResults {
+    let work = PlanExecutor::new(plan, ConflictPolicy::Fail, false);
+    work.retain_doomed().await;
+    std::mem::take(&mut *proto_types::lock(&work.volumes))
 }
 
 impl AppliedPlan {
@@ -308,7 +302,25 @@ pub(super) struct PlanExecutor<'a> {
     volumes: std::sync::Mutex<VolumeResults>,
 }
 
-impl PlanExecutor<'_> {
+impl<'a> PlanExecutor<'a> {
+    fn new(plan: &'a KubePlan, policy: ConflictPolicy, dry_run: bool) -> Self {
+        Self {
+            api: &plan.api,
+            sender: KubeObjectWriter::new(&plan.api, dry_run),
+            plan,
+            policy,
+            dry_run,
+            kinds: RwLock::new(plan.kinds.clone()),
+            uids: RwLock::default(),
+            room_kib: Semaphore::new(MAX_CONCURRENT_KIB as usize),
+            ranges_since: OnceLock::new(),
+            owned: Mutex::default(),
+            earlier: RwLock::default(),
+            plain_data: PlainDataResults::default(),
+            volumes: Default::default(),
+        }
+    }
+
     /// Performs the deferred steps once all possible objects exist. Returns the objects that are
     /// still missing.
     async fn run_deferred_steps(

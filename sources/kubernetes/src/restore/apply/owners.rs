@@ -12,6 +12,7 @@ use super::rejections::describe_failure;
 use super::{MAX_CONCURRENT_WRITES, ObjectResult, PlanExecutor};
 use crate::api::ApiFailure;
 use crate::objects::name::ObjectName;
+use crate::objects::terminating;
 use crate::restore::plan::{LiveObject, PlannedObject, served};
 use crate::restore::rules::decide::{self, LiveObjectState};
 use crate::restore::rules::order::owners;
@@ -138,7 +139,7 @@ impl PlanExecutor<'_> {
             let cause = match failure {
                 Some(failure) => format!("cannot be read: {}", describe_failure(&failure)),
                 None if self.dry_run && self.is_planned_owner(object, &owner) => return None,
-                None => "does not exist".to_owned(),
+                None => "does not exist or is being deleted".to_owned(),
             };
             Some(format!(
                 "the reference to its owner {owner} is dropped, because the owner {cause}"
@@ -190,15 +191,17 @@ impl PlanExecutor<'_> {
         if let Some(uid) = self.uids.read().await.get(name) {
             return Ok(uid.clone());
         }
-        let planned = self.plan.index_of(name);
-        if let Some(uid) = planned.and_then(|index| self.plan.objects[index].target.uid.clone()) {
-            return Ok(Some(uid));
+        // A reference to a terminating owner would get its dependent deleted.
+        let planned = self.plan.index_of(name).map(|index| &self.plan.objects[index].target);
+        if let Some(target) = planned.filter(|it| it.uid.is_some()) {
+            return Ok(target.uid.clone().filter(|_| !target.is_terminating || target.is_swapped));
         }
         let kind = self.kinds.read().await.get(&name.kind).cloned();
         let Some(kind) = kind.filter(|kind| kind.namespaced == name.namespace.is_some()) else {
             return Ok(None);
         };
         let uid = match kind.read(self.api, name).await {
+            Ok(found) if terminating::deletion_timestamp(&found).is_some() => None,
             Ok(found) => found["metadata"]["uid"].as_str().map(str::to_owned),
             Err(ApiFailure::NotFound) => None,
             Err(failure) => return Err(failure),

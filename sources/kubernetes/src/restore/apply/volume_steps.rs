@@ -11,11 +11,12 @@ use serde_json::Value;
 
 use super::rejections::{classify, describe_failure};
 use super::writer::CONFLICTS_MAX;
-use super::{MAX_CONCURRENT_WRITES, ObjectResult, POLL_INTERVAL, PlanExecutor};
+use super::{MAX_CONCURRENT_WRITES, POLL_INTERVAL, PlanExecutor};
 use crate::api::ApiFailure;
 use crate::objects::name::ObjectName;
+
 use crate::restore::rules::reclaim::{self, VolumePatch};
-use crate::restore::volume_plan::volume_name;
+use crate::restore::volume_plan::{VolumeStep, volume_name};
 
 /// The field manager of these patches. Unlike the restore's own, it keeps its fields.
 const MANAGER: &str = "strongroom-volumes";
@@ -38,10 +39,23 @@ pub(crate) struct VolumeResults {
 }
 
 impl VolumeResults {
+    /// Adds the results of earlier steps.
+    pub(crate) fn prepend(&mut self, earlier: Self) {
+        for (name, (notes, _)) in earlier.changes {
+            self.changes.entry(name).or_default().0.splice(..0, notes);
+        }
+    }
+
     pub(super) fn add_to(self, report: &mut TargetReport) {
+        let places: BTreeMap<String, usize> = match self.changes.is_empty() {
+            true => return,
+            false => {
+                report.items.iter().enumerate().map(|(at, it)| (it.path.clone(), at)).collect()
+            }
+        };
         for (name, (notes, failure)) in self.changes {
             let path = volume_name(&name).to_string();
-            let at = report.items.iter().position(|it| it.path == path).unwrap_or_else(|| {
+            let at = places.get(&path).copied().unwrap_or_else(|| {
                 report.items.push(ItemReport::new(path, ItemOutcome::Unchanged, ""));
                 report.items.len() - 1
             });
@@ -68,7 +82,7 @@ impl PlanExecutor<'_> {
         self.plan.kinds.get(&name.kind).ok_or(ApiFailure::NotFound)?.read(self.api, name).await
     }
 
-    fn note_volume(&self, volume: &str, note: String, failure: Option<Failure>) {
+    pub(super) fn note_volume(&self, volume: &str, note: String, failure: Option<Failure>) {
         let mut results = lock(&self.volumes);
         let (notes, known) = results.changes.entry(volume.to_owned()).or_default();
         if !notes.contains(&note) {
@@ -147,24 +161,41 @@ impl PlanExecutor<'_> {
         }
     }
 
+    /// Retains the volumes that an unfinished deletion would erase. A failure is reported by
+    /// [`Self::rescue_volumes`], which tries again.
+    pub(super) async fn retain_doomed(&self) {
+        let steps = stream::iter(self.plan.volumes.steps.values().filter(|it| it.is_doomed));
+        steps
+            .for_each_concurrent(MAX_CONCURRENT_WRITES, async |step| {
+                drop(self.retain(&step.volume).await)
+            })
+            .await;
+    }
+
     /// Performs the steps that precede all other writes. A replacement reserves its volume itself.
     pub(super) async fn rescue_volumes(&self) {
-        let steps = self.plan.volumes.steps.values().filter(|_| !self.plan.validation.is_read_only);
-        let rescued =
-            stream::iter(steps).for_each_concurrent(MAX_CONCURRENT_WRITES, |step| async move {
-                let mut result =
-                    if step.is_doomed { self.retain(&step.volume).await } else { Ok(()) };
-                if step.attaches
-                    && self.plan.restored_claim(step).is_some_and(|it| !it.target.is_swapped)
-                {
-                    let live = self.read(&step.claim).await.unwrap_or_default();
-                    let uid = live["metadata"]["uid"].as_str();
-                    result = result.and(self.reserve(&step.volume, &step.claim, uid).await);
-                }
-                if let Err((failure, note)) = result {
-                    self.note_volume(&step.volume, note, Some(failure));
-                }
-            });
+        let is_skipped = self.dry_run && self.plan.validation.is_read_only;
+        let rescue = async |step: &VolumeStep| {
+            if step.is_doomed {
+                self.retain(&step.volume).await?;
+            }
+            if !step.attaches
+                || self.plan.restored_claim(step).is_none_or(|it| it.target.is_swapped)
+            {
+                return Ok(());
+            }
+            let claim = match self.read(&step.claim).await {
+                Err(ApiFailure::NotFound) => Value::Null,
+                read => read.map_err(|it| step_failure(&format!("read {}", step.claim), &it))?,
+            };
+            self.reserve(&step.volume, &step.claim, claim["metadata"]["uid"].as_str()).await
+        };
+        let steps = stream::iter(self.plan.volumes.steps.values().filter(|_| !is_skipped));
+        let rescued = steps.for_each_concurrent(MAX_CONCURRENT_WRITES, async |step| {
+            if let Err((failure, note)) = rescue(step).await {
+                self.note_volume(&step.volume, note, Some(failure));
+            }
+        });
         rescued.await;
     }
 
@@ -182,33 +213,5 @@ impl PlanExecutor<'_> {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         None
-    }
-
-    /// Puts back the reclaim policies that a restore replaced, for the volumes that are bound again.
-    pub(super) async fn put_back_policies(&self, done: &BTreeMap<usize, ObjectResult>) {
-        let steps = self.plan.volumes.steps.values();
-        let steps = steps
-            .filter(|it| it.puts_back && !self.dry_run && self.plan.restored_claim(it).is_some());
-        let finished =
-            stream::iter(steps).for_each_concurrent(MAX_CONCURRENT_WRITES, |step| async move {
-                let result = self.plan.index_of(&step.claim).and_then(|index| done.get(&index));
-                if result.is_none_or(|it| it.outcome.is_bad()) {
-                    return;
-                }
-                let claim =
-                    self.wait_until_bound(&step.claim, &step.volume).await.unwrap_or_default();
-                let cause = match self
-                    .patch_volume(&step.volume, |live| reclaim::earlier_policy(live, &claim))
-                    .await
-                {
-                    Ok(live) if !reclaim::is_retained(&live) => return,
-                    Ok(_) => "it is not bound yet".to_owned(),
-                    Err(failure) => describe_failure(&failure),
-                };
-                let note =
-                    format!("it keeps the reclaim policy Retain until the next restore: {cause}");
-                self.note_volume(&step.volume, note, None);
-            });
-        finished.await;
     }
 }

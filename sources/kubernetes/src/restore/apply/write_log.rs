@@ -21,9 +21,14 @@ impl KubeApi {
         let (path, attempts, is_deletion) = (name.path(), Cell::new(0), Cell::new(false));
         let logged = || {
             request().inspect(|request| {
-                if !request.uri().query().is_some_and(|query| query.contains("dryRun=")) {
+                is_deletion.set(request.method() == Method::DELETE);
+                // A deletion has its options in the body.
+                let options = match is_deletion.get() {
+                    true => str::from_utf8(request.body()).ok(),
+                    false => request.uri().query(),
+                };
+                if !options.is_some_and(|it| it.contains("dryRun")) {
                     attempts.set(attempts.get() + 1);
-                    is_deletion.set(request.method() == Method::DELETE);
                     log.begin(&path);
                 }
             })

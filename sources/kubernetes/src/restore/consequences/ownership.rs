@@ -236,6 +236,17 @@ impl OwnershipGraph {
         self.nodes.get(name).is_some_and(|node| node.is_terminating)
     }
 
+    pub(crate) fn terminating(&self) -> impl Iterator<Item = &ObjectName> {
+        self.nodes.iter().filter(|(_, node)| node.is_terminating).map(|(name, _)| name)
+    }
+
+    pub(crate) fn claims_in(
+        &self,
+        namespace: &Option<String>,
+    ) -> impl Iterator<Item = &ObjectName> {
+        self.claims.get(namespace).into_iter().flatten()
+    }
+
     /// Returns whether an object is no reason to keep its namespace or its owner.
     pub(crate) fn is_expendable(&self, name: &ObjectName) -> bool {
         self.is_generated(name) || self.is_terminating(name) || decide::is_in_every_namespace(name)

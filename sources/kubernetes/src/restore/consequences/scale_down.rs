@@ -30,7 +30,7 @@ pub(crate) fn ordinal(claim: &str, prefixes: &[String]) -> Option<u64> {
     prefixes.iter().find_map(|prefix| claim.strip_prefix(prefix)?.parse().ok())
 }
 
-fn ordinals(set: &Value) -> Range<u64> {
+pub(crate) fn ordinals(set: &Value) -> Range<u64> {
     let start = set["spec"]["ordinals"]["start"].as_u64().unwrap_or(0);
     start..start + set["spec"]["replicas"].as_u64().unwrap_or(1)
 }
@@ -57,20 +57,25 @@ pub(super) async fn deleted_claims(plan: &KubePlan, effect: &WriteEffect) -> Opt
 
 /// Returns the PVCs of the replicas that a StatefulSet loses, unless they are known to stay.
 async fn removed_claims(plan: &KubePlan, scaling: &Scaling) -> Option<DataLoss> {
-    let Scaling { name, live, wanted, is_uncertain } = scaling;
+    let Scaling { name, live, wanted, owner, is_uncertain } = scaling;
     // A field that the backup lacks is removed only by a second request.
     let policy =
         retention(wanted, "whenScaled").or_else(|| retention(live.as_ref()?, "whenScaled"));
-    let (cause, is_uncertain) = match live.iter().chain([wanted]).find_map(controller) {
-        _ if policy == Some("Delete") => ("whenScaled: Delete".to_owned(), *is_uncertain),
-        Some(owner) => {
-            let (kind, owner) = (text(&owner["kind"]), text(&owner["name"]));
+    let controller = live
+        .iter()
+        .chain([wanted])
+        .find_map(controller)
+        .map(|it| (text(&it["kind"]), text(&it["name"])));
+    let (cause, is_uncertain) = match policy {
+        Some("Delete") => ("whenScaled: Delete".to_owned(), *is_uncertain),
+        _ => {
+            let (kind, owner) = controller
+                .or(owner.as_ref().map(|it| (it.kind.kind.as_str(), it.name.as_str())))?;
             (
                 format!("the operator of {kind}/{owner} may delete the PVCs of removed replicas"),
                 true,
             )
         }
-        None => return None,
     };
     let (before, after) = (live.as_ref().map(ordinals).unwrap_or_default(), ordinals(wanted));
     let prefixes: Vec<String> = live.iter().chain([wanted]).flat_map(claim_prefixes).collect();

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::join_names;
 use super::ownership::{OwnershipGraph, OwnershipNode};
-use super::scale_down::claim_prefixes;
+use super::scale_down::{claim_prefixes, ordinal};
 use crate::objects::autoscaler;
 use crate::objects::name::ObjectName;
 use crate::restore::plan::{KubePlan, PlannedObject};
@@ -24,6 +24,8 @@ pub(super) struct Scaling {
     pub(super) name: ObjectName,
     pub(super) live: Option<Value>,
     pub(super) wanted: Value,
+    /// The owner that is written, which may have yet to adopt it.
+    pub(super) owner: Option<ObjectName>,
     /// Whether it is up to an operator or an autoscaler.
     pub(super) is_uncertain: bool,
 }
@@ -31,7 +33,7 @@ pub(super) struct Scaling {
 #[derive(Default)]
 pub(super) struct WriteEffect {
     pub(super) scalings: Vec<Scaling>,
-    /// The PVCs that an owner without StatefulSets has gained since the backup.
+    /// The PVCs that an owner without live StatefulSets has gained since the backup.
     pub(super) added_claims: Vec<ObjectName>,
     /// Set if the effect on some PVCs is unknown.
     pub(super) warning: Option<String>,
@@ -44,6 +46,8 @@ pub(super) struct ScaledSets {
     /// The live StatefulSets with PVC templates.
     live: BTreeMap<ObjectName, Value>,
     backed_up: BTreeMap<ObjectName, Value>,
+    /// The backed-up StatefulSets and PVCs of each owner.
+    earlier: BTreeMap<ObjectName, Vec<ObjectName>>,
     /// Whether the backup lacks an object only if it did not exist.
     is_complete: bool,
 }
@@ -134,6 +138,11 @@ impl ScaledSets {
             (is_set(name) || decide::is_claim(name)) && used.contains(&name.namespace)
         };
         sets.backed_up = read_backed_up(backup, options, is_wanted).await?;
+        for (name, object) in &sets.backed_up {
+            for owner in order::owners(name, object) {
+                sets.earlier.entry(owner).or_default().push(name.clone());
+            }
+        }
         sets.live = found.into_iter().filter_map(|(name, set)| Some((name, set?))).collect();
         Ok(sets)
     }
@@ -145,6 +154,7 @@ impl ScaledSets {
                 name: object.name.clone(),
                 live: live(),
                 wanted: object.value(),
+                owner: None,
                 is_uncertain: false,
             };
             return WriteEffect { scalings: vec![scaling], ..WriteEffect::default() };
@@ -183,10 +193,8 @@ impl ScaledSets {
         wanted: &Value,
     ) -> WriteEffect {
         let dependents = self.graph.all_dependents(owner);
-        let earlier =
-            self.backed_up.iter().filter(|(name, it)| order::owners(name, it).contains(owner));
         let (earlier_sets, earlier_claims): (BTreeSet<_>, BTreeSet<_>) =
-            earlier.map(|it| it.0).partition(|it| is_set(it));
+            self.earlier.get(owner).into_iter().flatten().partition(|it| is_set(it));
         let sets = self
             .live
             .iter()
@@ -216,6 +224,16 @@ impl ScaledSets {
             effect.added_claims =
                 claims.into_iter().filter(|it| !earlier_claims.contains(it)).cloned().collect();
         }
+        effect.scalings.iter_mut().for_each(|it| it.owner = Some(owner.clone()));
+        // The operator creates a missing StatefulSet with the backed-up replicas.
+        for name in earlier_sets.iter().filter(|it| !self.live.contains_key(it)) {
+            let (set, claims) = (&self.backed_up[*name], self.graph.claims_in(&name.namespace));
+            let prefixes: Vec<String> = claim_prefixes(set).collect();
+            let surplus = claims.filter(|it| ordinal(&it.name, &prefixes) >= Some(replicas(set)));
+            let added = surplus
+                .filter(|it| !self.backed_up.contains_key(it) && !effect.added_claims.contains(it));
+            effect.added_claims.extend(Vec::from_iter(added.cloned()));
+        }
         effect.warning = (!unknown.is_empty()).then(|| {
             format!("{owner}: its operator manages {}, and may delete volumes in response; set those that you need to Retain first", join_names(unknown))
         });
@@ -230,6 +248,7 @@ fn scaled(name: &ObjectName, live: &Value, limit: u64, is_uncertain: bool) -> Op
         name: name.clone(),
         live: Some(live.clone()),
         wanted,
+        owner: None,
         is_uncertain,
     })
 }

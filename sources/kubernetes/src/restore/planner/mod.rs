@@ -179,8 +179,8 @@ fn skip_cluster_managed(
     }
 }
 
-/// Drops the dependencies that already exist, except a PVC that lacks its volume, and warns of those
-/// that cannot be restored.
+/// Drops the dependencies that already exist, except a PVC that lacks its volume and a terminating
+/// namespace, and warns of those that cannot be restored.
 fn drop_unneeded_dependencies(plan: &mut KubePlan) {
     let KubePlan { objects, warnings, .. } = plan;
     let dependencies =
@@ -188,18 +188,22 @@ fn drop_unneeded_dependencies(plan: &mut KubePlan) {
     let definitions = dependencies(RestoreAction::Unchanged).filter(|it| it.name.kind.is_crd());
     plan.definitions = definitions.map(|object| object.name.clone()).collect();
 
-    let refused = dependencies(RestoreAction::Refused).filter(|it| !decide::is_claim(&it.name));
+    let is_problem = |it: &PlannedObject| match decide::is_claim(&it.name) {
+        true => {
+            it.target.is_terminating
+                || matches!(it.ground, ActionGround::Completion | ActionGround::Obstacle)
+        }
+        false => it.target.is_terminating && it.name.kind.is("", "Namespace"),
+    };
+    let refused = dependencies(RestoreAction::Refused).filter(|it| !is_problem(it));
     let refused = grouped_warnings(refused.map(|it| (it.path.as_str(), it.reason.as_str())));
     warnings.extend(refused.iter().map(|text| format!("dependencies not restored: {text}")));
     let claimed = volumes::claimed(objects);
     objects.retain(|object| {
-        let is_detached = decide::is_claim(&object.name)
-            && (matches!(object.ground, ActionGround::Completion | ActionGround::Obstacle)
-                || object.target.is_terminating);
         let is_needed =
             !object.name.kind.is("", "PersistentVolume") || claimed.contains(&object.name.name);
         !object.is_dependency
-            || is_needed && (object.action == RestoreAction::Create || is_detached)
+            || is_needed && (object.action == RestoreAction::Create || is_problem(object))
     });
 }
 

@@ -39,16 +39,15 @@ pub(crate) fn preserve_live_settings(
         // The capacity of a bound volume reflects the actual disk size.
         notes.extend(preserve_size(capacity, live, wanted, |live, wanted| live != wanted));
     }
-    if kind.is("", "PersistentVolumeClaim") && live["spec"]["volumeName"].is_string() {
+    let (volume, wanted_volume) =
+        (&live["spec"]["volumeName"], wanted["spec"]["volumeName"].clone());
+    let is_bound = kind.is("", "PersistentVolumeClaim") && volume.is_string();
+    if is_bound && (wanted_volume.is_null() || wanted_volume == *volume) {
         notes.extend(preserve_size(requested, live, wanted, |live, wanted| {
             bytes(live).zip(bytes(wanted)).is_some_and(|(live, wanted)| live > wanted)
         }));
     }
-    let volume = &live["spec"]["volumeName"];
-    if kind.is("", "PersistentVolumeClaim")
-        && volume.is_string()
-        && wanted["spec"]["volumeName"] == *volume
-    {
+    if is_bound && wanted_volume == *volume {
         // A controller may have created the PVC again from a newer template.
         for field in IMMUTABLE_CLAIM_FIELDS {
             if live["spec"][field] != wanted["spec"][field] {
@@ -94,6 +93,13 @@ fn preserve_size(
     let was = std::mem::replace(wanted, live.into());
     let was = was.as_str().unwrap_or_default();
     Some(format!("keeps its current size of {live}; the backup has {was}"))
+}
+
+/// Returns how many more bytes one PVC requests than the `live` one, if any.
+pub(crate) fn request_growth(live: &Value, wanted: &Value) -> Option<f64> {
+    let [live, wanted] =
+        [live, wanted].map(|it| bytes(it["spec"]["resources"]["requests"]["storage"].as_str()?));
+    Some((wanted? - live?).ceil()).filter(|growth| *growth > 0.0)
 }
 
 /// Parses a Kubernetes quantity into a number of bytes.

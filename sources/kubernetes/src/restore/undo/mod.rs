@@ -295,8 +295,10 @@ fn state_of(
         }
         Some(live) if !is_terminating => live,
         _ if !change.existed => return Some(UndoItemState::Previous),
-        // An interrupted recreation leaves the object deleted.
-        _ if written.is_empty() || inputs.is_interrupted => return Some(UndoItemState::Restored),
+        // An interrupted recreation or a failed replacement leaves the object deleted.
+        _ if written.is_empty() || inputs.is_interrupted || change.is_swapped => {
+            return Some(UndoItemState::Restored);
+        }
         _ => return changed("it was deleted after the restore"),
     };
     let uid = live["metadata"]["uid"].as_str().unwrap_or_default();

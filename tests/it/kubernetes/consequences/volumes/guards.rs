@@ -1,6 +1,6 @@
 //! Tests what a restore refuses to do to volumes, and what it does about operators and autoscalers.
 
-use backup::restore::FailureReason::{Blocked, DataLoss, Unrestorable};
+use backup::restore::FailureReason::{Blocked, DataLoss, Denied, Terminating, Unrestorable};
 
 use super::{User, simulate, start_cluster};
 use crate::advice::driver::World;
@@ -48,6 +48,15 @@ async fn kubernetes_claims_are_replaced_together_or_not_at_all() {
             (user.volumes().await, user.policies().await),
             (recreated.clone(), "Delete".into())
         );
+
+        user.script(r#"k create quota small --hard requests.storage=5Gi; await k get quota small -o 'jsonpath={.status.used}' --allow-missing-template-keys=false
+    echo '{version: v1, resourceModifierRules: [{conditions: {groupResource: persistentvolumeclaims}, mergePatches: [{patchData: "{spec: {resources: {requests: {storage: 2Gi}}}}"}]}]}' > grow.yaml"#).await;
+        user.run(&format!(
+            "{command} --exclude core/PersistentVolumeClaim/wiki/wal-db-1 --transform grow.yaml"
+        ))
+        .await
+        .assert_reasons(&[Denied]);
+        assert_eq!(user.volumes().await, recreated);
 
         // The other PVCs of the workload follow the named one, and nothing else does.
         let (intact, generation) =
@@ -113,6 +122,10 @@ async fn kubernetes_owners_and_autoscalers_remove_no_volume_unasked() {
         // Only the operator knows what another field means.
         user.script("merge '{spec: {color: red}}' widget search; restore --backup 2 widget/search -n $NS --on-conflict overwrite").await;
         assert_mentions(user.script("undo --dry-run").await, &["may delete volumes in response"]);
+
+        // The operator would create the StatefulSet again, with fewer replicas than there are PVCs.
+        user.script("k delete widget search; await lacks sts search").await;
+        user.run("restore --backup 1 widget/search -n $NS").await.assert_reasons(&[DataLoss]);
     };
     simulation.run(test).await;
 }
@@ -145,4 +158,142 @@ async fn kubernetes_idle_workload_wakes_and_stopped_one_does_not() {
     assert_eq!(run(busy).await, "older\n");
     assert_eq!(run("restore deploy/idle -n $NS --on-conflict overwrite").await, "idle older\n");
     assert_eq!(user.script("restore -n $NS | jq .changed").await, "false\n");
+}
+
+#[tests::second_tier]
+async fn kubernetes_volumes_survive_finalizers_missing_permissions_and_new_tenants() {
+    let test = "kubernetes_volumes_survive_finalizers_missing_permissions_and_new_tenants";
+    let Some(shell) = start_cluster(test).await else { return };
+    let simulation = simulate(&shell);
+    let mut user = User::new(&shell, &simulation, "team", "delete");
+    let test = async {
+        let own = |team: &str| {
+            format!(
+                "kubectl annotate --overwrite namespace $NS strongroom.internal/restore-owner={team}"
+            )
+        };
+        user.script(&format!(
+            "deploy; operate; {}; k create role reader --verb get --resource pods",
+            own("a")
+        ))
+        .await;
+        user.script(
+            "merge '{metadata: {finalizers: [example.com/delete-claims]}}' widget search; backup",
+        )
+        .await;
+        let (intact, volumes) = (user.inventory().await, user.volumes().await);
+
+        // The restore's only other write is forbidden, and the user may not retain the volume.
+        user.script(
+            "as_tenant; k create rolebinding view --clusterrole system:aggregate-to-view --user $NS; grant pods; grant persistentvolumeclaims
+             k create role list --verb get --resource roles; k create rolebinding list --role list --user $NS
+             k delete role/reader pvc/data-db-0 --wait=false",
+        )
+        .await;
+        let refused = user.run("restore --backup 1 role/reader pvc/data-db-0 -n $NS --reattach-volumes --kubeconfig $NS.kubeconfig --into-cluster test").await;
+        assert_mentions(
+            refused.advice.lines().next().unwrap(),
+            &["kubectl patch pv", &volumes["data-db-0"]],
+        );
+        assert_eq!(user.inventory().await, intact);
+
+        user.script(&own("b")).await;
+        user.run(
+            "restore --backup 1 pvc/data-db-0 -n $NS --reattach-volumes --on-conflict overwrite",
+        )
+        .await
+        .assert_reasons(&[Blocked]);
+        user.script(&format!(
+            "{}; restore --backup 1 pvc/data-db-0 -n $NS --reattach-volumes",
+            own("a")
+        ))
+        .await;
+        assert_eq!(user.policies().await, "Delete");
+
+        // The finalizer deletes PVCs that have no owner, and does so again after a restore.
+        user.script("k delete widget search --wait=false").await;
+        user.run("restore --backup 1 widget/search -n $NS").await.assert_reasons(&[Terminating]);
+        user.script("k delete sts/search pvc/data-search-0").await;
+        user.script("restore --backup 1 pvc/data-search-0 -n $NS").await;
+        user.script(
+            "k delete pvc/data-search-0; merge '{metadata: {finalizers: null}}' widget search",
+        )
+        .await;
+        user.script("restore --backup 1 -n $NS").await;
+        user.script("restore --backup 1 -n $NS").await;
+        assert_eq!((user.inventory().await, user.volumes().await), (intact, volumes));
+        assert_eq!(user.policies().await, "Delete");
+    };
+    simulation.run(test).await;
+}
+
+#[tests::second_tier]
+async fn kubernetes_volumes_of_removed_replicas_are_rescued_for_good() {
+    let Some(shell) =
+        start_cluster("kubernetes_volumes_of_removed_replicas_are_rescued_for_good").await
+    else {
+        return;
+    };
+    let simulation = simulate(&shell);
+    let mut user = User::new(&shell, &simulation, "logs", "delete");
+    let test = async {
+        user.script("RETENTION=', persistentVolumeClaimRetentionPolicy: {whenScaled: Delete}'; deploy; operate; backup").await;
+        user.script("merge '{spec: {size: 2}}' widget search").await;
+        user.script("backup").await;
+        let (intact, volumes) = (user.inventory().await, user.volumes().await);
+
+        simulation.holds_pods.set(true);
+        user.script("k scale sts db --replicas 1; merge '{spec: {size: 1}}' widget search; await eval 'k get pvc data-db-1 -o yaml | grep \"kind: Pod\"'").await;
+        let conflict = user.run("restore --backup 2 -n $NS").await;
+        assert_mentions(
+            conflict.advice.lines().next().unwrap(),
+            &[&volumes["data-db-1"], &volumes["data-search-1"]],
+        );
+        user.run("restore --backup 2 -n $NS --on-conflict skip").await;
+        user.stop_pods("await lacks pvc data-db-1 wal-db-1 data-search-1").await;
+
+        // The operator deletes the restored PVC again, whether or not its StatefulSet is restored.
+        for selection in ["--on-conflict skip", "--kind sts,pvc --on-conflict overwrite"] {
+            user.run(&format!("restore --backup 2 -n $NS {selection}")).await;
+            assert_eq!(user.inventory().await, intact, "{selection}");
+        }
+        user.script("restore --backup 2 widget/search -n $NS --on-conflict overwrite").await;
+        user.script("restore --backup 2 -n $NS --on-conflict overwrite --reattach-volumes").await;
+        assert_eq!(
+            (user.volumes().await, user.policies().await),
+            (volumes, "Delete Retain".into())
+        );
+        user.script("restore --backup 2 -n $NS").await;
+        assert_eq!(user.policies().await, "Delete");
+
+        // A restore gives no object back to an owner that is being deleted.
+        user.script("merge '{metadata: {finalizers: [example.com/hold]}}' widget search; k delete widget search --cascade=orphan --wait=false
+    await eval '! k get widget search -o yaml | grep orphan'").await;
+        user.run("restore --backup 2 -n $NS").await.assert_reasons(&[Terminating]);
+        assert_eq!(
+            user.script("k get sts search -o 'jsonpath={.metadata.ownerReferences}'").await,
+            ""
+        );
+
+        // A new owner would adopt the StatefulSet, and scale it down.
+        user.script("merge '{metadata: {finalizers: null}}' widget search").await;
+        user.run("restore --backup 1 widget/search -n $NS").await.assert_reasons(&[DataLoss]);
+
+        // Neither a single object nor a copy hides that a namespace is about to lose its volumes.
+        simulation.holds_pods.set(true);
+        user.script("kubectl delete namespace $NS --wait=false").await;
+        for selection in ["secret/db -n $NS", "-n $NS --kind secret --map-namespace $NS=copy"] {
+            let preview = user.run(&format!("restore --backup 2 {selection} --dry-run")).await;
+            assert_mentions(preview.advice, &["about to erase"]);
+        }
+        assert!(
+            user.run("restore --backup 2 secret/db -n $NS")
+                .await
+                .reasons
+                .contains(&"terminating".into())
+        );
+        user.stop_pods("await lacks namespace $NS").await;
+        assert!(intact.is_subset(&user.inventory().await));
+    };
+    simulation.run(test).await;
 }

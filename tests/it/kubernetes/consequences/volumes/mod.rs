@@ -23,7 +23,7 @@ database() { workload StatefulSet $1 ", podManagementPolicy: Parallel, replicas:
 deploy() {
     kubectl create namespace $NS; await k get serviceaccount default
     k create secret generic db --from-literal password=$RANDOM$RANDOM
-    make "$(database db 2 "$(disk data), $(disk wal)")"
+    make "$(database db 2 "$(disk data), $(disk wal)" "${RETENTION-}")"
 }
 operate() {
     make '{apiVersion: example.com/v1, kind: Widget, metadata: {name: search}, spec: {size: 1}}'
@@ -70,6 +70,12 @@ impl<'a> User<'a> {
         output.trim().to_owned()
     }
 
+    /// Lets the deleted pods stop, and runs a script.
+    async fn stop_pods(&self, script: &str) {
+        self.simulation.holds_pods.set(false);
+        self.script(script).await;
+    }
+
     /// Returns the volume of each PVC, and checks that the volume is bound to it.
     async fn volumes(&self) -> BTreeMap<String, String> {
         let listed = self.terminal.script("k get pvc --no-headers").await;
@@ -100,8 +106,7 @@ impl World for User<'_> {
 
     /// Lets the deletions finish.
     async fn repair(&mut self) {
-        self.simulation.holds_pods.set(false);
-        self.script(&self.terminal.repair).await;
+        self.stop_pods(&self.terminal.repair).await;
     }
 
     async fn inventory(&mut self) -> BTreeSet<String> {

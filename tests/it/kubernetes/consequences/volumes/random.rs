@@ -19,14 +19,21 @@ enum Accident {
     ClaimDeleted,
     /// The pods are still stopping.
     NamespaceDeleted,
+    /// The StatefulSet is deleted with its PVCs, in the foreground, and its pods are still stopping.
+    OwnerDeleted,
     /// Git has created the namespace again, with new volumes.
     Recreated,
     /// The operator's StatefulSet has grown since the backup.
     Grown,
 }
 
-const ACCIDENTS: [Accident; 4] =
-    [Accident::ClaimDeleted, Accident::NamespaceDeleted, Accident::Recreated, Accident::Grown];
+const ACCIDENTS: [Accident; 5] = [
+    Accident::ClaimDeleted,
+    Accident::OwnerDeleted,
+    Accident::NamespaceDeleted,
+    Accident::Recreated,
+    Accident::Grown,
+];
 /// The writes of a replacement, at one of which it may be killed.
 const WRITES: [[&str; 2]; 4] = [
     ["PATCH", "/persistentvolumes/"],
@@ -81,6 +88,10 @@ impl History<'_> {
                 self.user.simulation.holds_pods.set(true);
                 "kubectl delete namespace $NS --wait=false".to_owned()
             }
+            Accident::OwnerDeleted => {
+                self.user.simulation.holds_pods.set(true);
+                "k delete sts db --cascade=foreground --wait=false; k wait pvc/wal-db-1 --for 'jsonpath={.metadata.deletionTimestamp}'".to_owned()
+            }
             Accident::Recreated => {
                 self.has_retained = true;
                 r#"kubectl patch pv $(k get pvc -o 'jsonpath={..volumeName}') -p '{"spec": {"persistentVolumeReclaimPolicy": "Retain"}}'
@@ -103,8 +114,10 @@ impl History<'_> {
         let intact = self.user.inventory().await;
         assert!(volumes.values().all(|it| intact.contains(it)), "the accident erased a volume");
         // Git may be faster than the user.
-        self.user.terminal.repair =
-            format!("await lacks namespace $NS; {}", self.choose(&["", "deploy; operate"]));
+        self.user.terminal.repair = match accident {
+            Accident::OwnerDeleted => "await lacks sts db".to_owned(),
+            _ => format!("await lacks namespace $NS; {}", self.choose(&["", "deploy; operate"])),
+        };
 
         let selection = match accident {
             Accident::Grown => {
@@ -130,15 +143,12 @@ impl History<'_> {
         if previews {
             let preview = self.user.run(&format!("{command} --dry-run")).await;
             let first = preview.advice.lines().next().unwrap_or_default();
-            if matches!(accident, Accident::ClaimDeleted | Accident::NamespaceDeleted)
-                && policies == "Delete"
-            {
+            if !matches!(accident, Accident::Recreated | Accident::Grown) && policies == "Delete" {
                 assert_mentions(first, &["kubectl patch pv"]);
                 self.run(first.split('`').nth(1).unwrap()).await;
                 // The user may now do anything.
                 if self.random.bool() {
-                    self.user.simulation.holds_pods.set(false);
-                    self.user.script("k delete pods --all").await;
+                    self.user.stop_pods("k delete pods --all").await;
                 }
                 self.count("previews");
             }
@@ -165,9 +175,18 @@ impl History<'_> {
             "{volumes:#?} {now:#?}"
         );
         if !self.has_retained && accident != Accident::Grown {
+            // The operator's volumes keep `Retain` until a restore finds that it has kept their PVCs.
+            self.user
+                .script(&format!(
+                    "restore --backup {backup} --kind widget,pvc -n $NS --on-conflict skip"
+                ))
+                .await;
             assert_eq!(self.user.policies().await, policies);
         }
         self.count("rescues");
+        if accident == Accident::OwnerDeleted {
+            self.user.script(&format!("restore --backup {backup} sts/db -n $NS")).await;
+        }
         if let Some(before) = self.before_swap.take().filter(|_| self.random.bool()) {
             let undone = self.user.run("undo --on-conflict skip").await;
             assert!(undone.is_success || undone.reasons == ["holds-data"], "{undone:#?}");
@@ -213,12 +232,12 @@ impl World for History<'_> {
 
 #[tests::second_tier]
 async fn kubernetes_random_restores_rescue_every_volume() {
-    let seeds = std::env::var("STRONGROOM_RESTORE_SEEDS").unwrap_or_else(|_| "0..4".to_owned());
+    let seeds = std::env::var("STRONGROOM_RESTORE_SEEDS").unwrap_or_else(|_| "0..5".to_owned());
     let (first, end) = seeds.split_once("..").expect("the seeds are a range");
     let (seeds, mut counts) =
         (first.parse().unwrap()..end.parse::<usize>().unwrap(), BTreeMap::new());
     // Each cluster serves a few seeds, which keeps its lists short.
-    for batch in Vec::from_iter(seeds.clone()).chunks(4) {
+    for batch in Vec::from_iter(seeds.clone()).chunks(ACCIDENTS.len()) {
         let Some(shell) = start_cluster("kubernetes_random_restores_rescue_every_volume").await
         else {
             return;
@@ -231,7 +250,8 @@ async fn kubernetes_random_restores_rescue_every_volume() {
                 let class = if random.u8(..4) == 0 { "retain" } else { "delete" };
                 let accidents = [seed % ACCIDENTS.len(), random.usize(..ACCIDENTS.len())]
                     .map(|it| ACCIDENTS[it]);
-                let user = User::new(&shell, &simulation, &format!("seed{seed}"), class);
+                let mut user = User::new(&shell, &simulation, &format!("seed{seed}"), class);
+                user.terminal.prelude += "RETENTION=', persistentVolumeClaimRetentionPolicy: {whenDeleted: Delete, whenScaled: Delete}'";
                 user.script("deploy; operate").await;
                 let mut history = History {
                     user,

@@ -58,7 +58,10 @@ impl Simulation<'_> {
     }
 
     async fn list(&self, path: &str) -> Vec<Value> {
-        elements(&self.server.get(path).await["items"]).to_vec()
+        // The server responds with 429 until its cache of a new kind is ready.
+        let list =
+            tests::wait::until(path, async || self.server.request("GET", path, None).await.ok());
+        elements(&list.await["items"]).to_vec()
     }
 
     async fn read(&self) -> Objects {
@@ -189,16 +192,19 @@ impl Simulation<'_> {
                     || it["spec"]["persistentVolumeReclaimPolicy"] != "Retain")
         });
         let is_blocked = |set: &Value| {
-            objects.claims.iter().any(|it| {
+            objects.claims.iter().chain(&objects.pods).any(|it| {
                 is_terminating(it) && it["metadata"]["namespace"] == set["metadata"]["namespace"]
             })
         };
         let set = objects.sets.iter().find(|set| {
-            let pods = objects
-                .pods
-                .iter()
-                .filter(|it| it["metadata"]["ownerReferences"][0]["uid"] == set["metadata"]["uid"]);
-            set["spec"]["replicas"] != pods.count() && !is_blocked(set)
+            let pods = objects.pods.iter().filter(|it| {
+                it["metadata"]["ownerReferences"][0]["uid"] == set["metadata"]["uid"]
+                    && !is_terminating(it)
+            });
+            match is_terminating(set) {
+                true => !self.holds_pods.get(),
+                false => set["spec"]["replicas"] != pods.count() && !is_blocked(set),
+            }
         });
         let namespaces = self.list("/api/v1/namespaces").await;
         let namespace = namespaces.iter().filter(|it| is_terminating(it)).find(|namespace| {

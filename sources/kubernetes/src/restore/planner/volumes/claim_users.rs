@@ -53,20 +53,23 @@ impl ClaimUsers {
         self.pods.iter().filter(move |pod| claims_in(pod).any(|used| used == claim))
     }
 
-    /// Returns, for each workload, the PVCs among `claims` that it uses.
-    pub(crate) fn claims_by_workload<'c>(&self, claims: &[&'c str]) -> Vec<BTreeSet<&'c str>> {
-        let mut sets: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    /// Returns, for each workload, the indexes of the PVCs among `claims` that it uses.
+    pub(crate) fn claims_by_workload(
+        &self,
+        claims: &BTreeMap<&str, usize>,
+    ) -> Vec<BTreeSet<usize>> {
+        let mut sets: BTreeMap<&str, BTreeSet<usize>> = BTreeMap::new();
         for user in self.pods.iter().chain(&self.workloads) {
             let pod = user["spec"].get("template");
             let owner = controller(user).filter(|_| pod.is_none()).unwrap_or(&user["metadata"]);
             let prefixes: Vec<String> = claim_prefixes(user).collect();
-            let is_used = |claim: &&str| {
-                claims_in(pod.unwrap_or(user)).any(|used| used == *claim)
-                    || ordinal(claim, &prefixes).is_some()
-            };
-            sets.entry(text(&owner["uid"]))
-                .or_default()
-                .extend(claims.iter().copied().filter(is_used));
+            let numbered = claims
+                .keys()
+                .copied()
+                .filter(|it| !prefixes.is_empty() && ordinal(it, &prefixes).is_some());
+            let used =
+                claims_in(pod.unwrap_or(user)).chain(numbered).filter_map(|it| claims.get(it));
+            sets.entry(text(&owner["uid"])).or_default().extend(used);
         }
         sets.into_values().collect()
     }

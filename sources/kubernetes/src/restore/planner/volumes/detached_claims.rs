@@ -9,6 +9,7 @@ use serde_json::Value;
 use super::LiveVolumes;
 use super::claim_users::{ClaimUsers, is_irreplaceable, pod_names};
 use crate::api::ApiFailure;
+use crate::objects::json_fields::elements;
 use crate::objects::name::ObjectName;
 use crate::restore::KubeOptions;
 use crate::restore::apply::rejections::{classify, describe_failure};
@@ -23,7 +24,7 @@ enum Detachment {
     Unbound,
     /// Only a new PVC can have that volume.
     Replaceable,
-    /// It has another volume, and the backed-up one is gone.
+    /// The backed-up volume is gone, or is being deleted.
     Lost,
 }
 
@@ -49,6 +50,20 @@ pub(crate) fn irreplaceable_pods<'a>(
     ))
 }
 
+/// Returns the PVCs of the workloads that use `first`, or another PVC that is replaced with it.
+fn related_claims(
+    workloads: &[BTreeSet<usize>],
+    first: usize,
+    is_swapped: impl Fn(&usize) -> bool,
+) -> BTreeSet<usize> {
+    let (mut related, mut queue) = (BTreeSet::from([first]), vec![first]);
+    while let Some(index) = queue.pop() {
+        let used = workloads.iter().filter(|it| it.contains(&index)).flatten().copied();
+        queue.extend(used.filter(|it| related.insert(*it) && is_swapped(it)));
+    }
+    related
+}
+
 impl DetachedClaims<'_> {
     /// Proposes the actions. `siblings` are the PVCs that were loaded only in case they share a
     /// workload with a replaced one, and those that do are removed from it.
@@ -67,12 +82,16 @@ impl DetachedClaims<'_> {
                 open.insert(*index);
             }
         }
+        let workloads = open
+            .first()
+            .map(|at| self.workloads(plan, &plan.objects[*at].name))
+            .unwrap_or_default();
         while let Some(first) = open.pop_first() {
             let is_swapped = |index: &usize| {
                 states.get(index) == Some(&Detachment::Replaceable)
                     && self.options.may_swap(&plan.objects[*index].name)
             };
-            let related = self.related_claims(plan, first, is_swapped);
+            let related = related_claims(&workloads, first, is_swapped);
             let group: Vec<usize> = related.iter().copied().filter(is_swapped).collect();
             let lost = related.iter().map(|index| &plan.objects[*index]).find(|it| {
                 it.backup.lost_volume.is_some() && it.target.uid.is_some()
@@ -110,36 +129,17 @@ impl DetachedClaims<'_> {
         Some(match (self.volumes.may_have_data(&volume), claim.target.is_terminating) {
             (true, false) if live["spec"]["volumeName"].is_null() => Detachment::Unbound,
             (true, _) => Detachment::Replaceable,
-            (false, false) => Detachment::Lost,
-            (false, true) => return None,
+            (false, _) => Detachment::Lost,
         })
     }
 
-    /// Returns the planned PVCs of the workloads that use `first`, or another PVC that is replaced
-    /// with it.
-    fn related_claims(
-        &self,
-        plan: &KubePlan,
-        first: usize,
-        is_swapped: impl Fn(&usize) -> bool,
-    ) -> BTreeSet<usize> {
-        let namespace = &plan.objects[first].name.namespace;
+    /// Returns the indexes of the planned PVCs that each workload in the namespace of `claim` uses.
+    fn workloads(&self, plan: &KubePlan, claim: &ObjectName) -> Vec<BTreeSet<usize>> {
         let claims = plan.objects.iter().enumerate();
-        let claims =
-            claims.filter(|(_, it)| decide::is_claim(&it.name) && it.name.namespace == *namespace);
-        let indexes: BTreeMap<&str, usize> =
-            claims.map(|(at, it)| (it.name.name.as_str(), at)).collect();
-        let names = Vec::from_iter(indexes.keys().copied());
-        let workloads =
-            self.users.as_ref().map(|it| it.claims_by_workload(&names)).unwrap_or_default();
-        let (mut related, mut queue) = (BTreeSet::from([first]), vec![first]);
-        while let Some(index) = queue.pop() {
-            let using =
-                workloads.iter().filter(|it| it.contains(plan.objects[index].name.name.as_str()));
-            let new = using.flatten().map(|name| indexes[name]).filter(|it| related.insert(*it));
-            queue.extend(new.filter(&is_swapped));
-        }
-        related
+        let claims = claims
+            .filter(|(_, it)| it.name.kind == claim.kind && it.name.namespace == claim.namespace);
+        let indexes = claims.map(|(at, it)| (it.name.name.as_str(), at)).collect();
+        self.users.as_ref().map(|it| it.claims_by_workload(&indexes)).unwrap_or_default()
     }
 
     fn pods(&self, claim: &PlannedObject) -> Vec<&Value> {
@@ -169,6 +169,7 @@ impl DetachedClaims<'_> {
     fn describe(&self, claim: &PlannedObject, live: &Value) -> String {
         let earlier = claim.volume().unwrap_or_default();
         let place = match (self.volumes.may_have_data(&earlier), self.volumes.get(&earlier)) {
+            (false, Some(Ok(_))) => "is being deleted",
             (false, _) => "no longer exists",
             (_, Some(Ok(_))) => "still exists",
             (_, Some(Err(ApiFailure::NotFound))) => "was retained, so its disk may still exist",
@@ -197,7 +198,14 @@ impl DetachedClaims<'_> {
             pods if pods.is_empty() => String::new(),
             pods => format!(", and these pods are deleted: {}", join_names(pods)),
         };
-        let reason = format!("{state}; it is replaced with a PVC for that volume{pods}");
+        let volumes =
+            self.pods(claim).into_iter().flat_map(|pod| elements(&pod["spec"]["volumes"]));
+        let scratch = if volumes.into_iter().any(|it| it["ephemeral"].is_object()) {
+            ", with their ephemeral volumes"
+        } else {
+            ""
+        };
+        let reason = format!("{state}; it is replaced with a PVC for that volume{pods}{scratch}");
         claim.target.is_swapped =
             claim.propose(ActionGround::Obstacle, RestoreAction::Overwrite, reason);
         if claim.target.live.is_none() {
@@ -220,14 +228,16 @@ impl DetachedClaims<'_> {
                 if !pods.is_empty() {
                     reason += &format!("; these pods still use it: {names}");
                 }
-                match irreplaceable_pods(pods.iter().copied()) {
-                    Some(_) => FailureReason::Terminating.with_step(format!(
-                        "stop the pods that use it ({names}), and wait until it is deleted"
+                let is_replaceable = state == Detachment::Replaceable
+                    && !self.options.is_undo()
+                    && decide::foreign_finalizer(live).is_none()
+                    && !pods.iter().any(is_irreplaceable);
+                match (is_replaceable, pods.is_empty()) {
+                    (true, _) => FailureReason::VolumeDetached.into(),
+                    (false, true) => FailureReason::Terminating.into(),
+                    (false, false) => FailureReason::Terminating.with_step(format!(
+                        "delete the pods that use it ({names}), and wait until it is gone"
                     )),
-                    None if decide::foreign_finalizer(live).is_some() || self.options.is_undo() => {
-                        FailureReason::Terminating.into()
-                    }
-                    None => FailureReason::VolumeDetached.into(),
                 }
             }
             _ if state == Detachment::Lost || self.options.is_undo() => {

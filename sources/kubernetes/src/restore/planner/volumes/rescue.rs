@@ -4,15 +4,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use backup::restore::RestoreAction;
+use backup::restore::{FailureReason, RestoreAction};
 use serde_json::Value;
 
-use super::LiveVolumes;
 use super::claim_users::ClaimUsers;
 use super::detached_claims::DetachedClaims;
-use crate::api::kinds::name_of;
+use super::{LiveVolumes, doomed_claims};
+
 use crate::api::{ApiFailure, KubeApi};
-use crate::objects::name::{KindName, ObjectName};
+use crate::objects::name::ObjectName;
 use crate::objects::{normalize, terminating};
 use crate::restore::KubeOptions;
 use crate::restore::plan::{ActionGround, KubePlan, PlannedObject};
@@ -26,9 +26,9 @@ pub(crate) async fn plan(
     mut volumes: LiveVolumes,
     mut siblings: BTreeSet<ObjectName>,
 ) {
-    let doomed = doomed_claims(plan, &siblings).await;
+    let doomed = doomed_claims::find(plan, options, &siblings).await;
     let detached = plan.objects.iter().filter(|it| is_detached(it)).map(|it| &it.name);
-    let names = doomed.iter().chain(detached).cloned().collect::<BTreeSet<_>>();
+    let names = doomed.keys().chain(detached).cloned().collect::<BTreeSet<_>>();
     let claims = plan.read_live(names.into_iter().collect()).await.into_iter();
     let claims: BTreeMap<ObjectName, Value> =
         claims.filter_map(|(name, it)| Some((name, it.ok()?))).collect();
@@ -37,12 +37,24 @@ pub(crate) async fn plan(
         .read(api, &plan.kinds, claims.keys().filter_map(current).map(str::to_owned).collect())
         .await;
 
+    for (name, cause) in &doomed {
+        let Some((index, cause)) = plan.index_of(name).zip(cause.as_ref()) else { continue };
+        let claim = &mut plan.objects[index];
+        // A new PVC would be deleted too, and its volume with it.
+        let reason = format!("it belongs to {cause}, which is being deleted");
+        match claim.action {
+            RestoreAction::Unchanged => claim.backup.left_behind.push(reason),
+            _ if claim.ground < ActionGround::Obstacle => {
+                claim.refuse(FailureReason::Terminating, reason)
+            }
+            _ => {}
+        }
+    }
     let mut by_namespace: BTreeMap<&str, BTreeMap<usize, &Value>> = BTreeMap::new();
     for (name, live) in &claims {
-        let namespace = name.namespace_name().and_then(|it| plan.index_of(&it));
-        if let Some(index) = plan.index_of(name).filter(|at| is_detached(&plan.objects[*at]))
-            && !namespace.is_some_and(|at| plan.objects[at].target.is_terminating)
-        {
+        let is_open =
+            |claim: &PlannedObject| is_detached(claim) && claim.ground < ActionGround::Obstacle;
+        if let Some(index) = plan.index_of(name).filter(|at| is_open(&plan.objects[*at])) {
             by_namespace
                 .entry(name.namespace.as_deref().unwrap_or_default())
                 .or_default()
@@ -58,7 +70,7 @@ pub(crate) async fn plan(
     let mut roles: BTreeMap<String, VolumeRole> = BTreeMap::new();
     for claim in claims.keys() {
         let is_swapped = plan.index_of(claim).is_some_and(|at| plan.objects[at].target.is_swapped);
-        let is_doomed = doomed.contains(claim);
+        let is_doomed = doomed.contains_key(claim);
         if let Some(volume) = current(claim).filter(|_| is_doomed || is_swapped) {
             let role = VolumeRole {
                 claim: claim.clone(),
@@ -113,32 +125,6 @@ fn is_detached(claim: &PlannedObject) -> bool {
         && (claim.target.is_terminating || claim.volume().is_some_and(is_moved))
 }
 
-/// Returns the PVCs that are gone once the deletions of the planned objects have finished.
-async fn doomed_claims(plan: &KubePlan, siblings: &BTreeSet<ObjectName>) -> BTreeSet<ObjectName> {
-    let claims = KindName::new("", "PersistentVolumeClaim");
-    let terminating =
-        plan.objects.iter().filter(|it| it.target.is_terminating && !siblings.contains(&it.name));
-    let (mut doomed, mut owners, mut namespaces) =
-        (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
-    for name in terminating.map(|it| it.name.clone()) {
-        match () {
-            () if decide::is_claim(&name) => doomed.insert(name),
-            () if name.kind.is("", "Namespace") => namespaces.insert(name.name),
-            () if name.namespace.is_some() || name.kind.is_extension() => owners.insert(name),
-            () => false,
-        };
-    }
-    for namespace in &namespaces {
-        let listed = plan.list_live(&claims, Some(namespace)).await.unwrap_or_default();
-        doomed.extend(listed.iter().filter_map(|it| name_of(plan.kinds.get(&claims)?, it)));
-    }
-    owners.retain(|it| it.namespace.as_ref().is_none_or(|it| !namespaces.contains(it)));
-    let graph = plan.survey(&owners).await;
-    let dependents = owners.iter().flat_map(|owner| graph.all_dependents(owner));
-    doomed.extend(dependents.filter(|name| decide::is_claim(name)).cloned());
-    doomed
-}
-
 /// What the restore has to do with one volume.
 struct VolumeRole {
     claim: ObjectName,
@@ -180,9 +166,8 @@ impl VolumeRole {
         let mut notes: Vec<String> =
             retention.into_iter().chain(reservation).map(|it| it.1).collect();
         notes.extend(
-            earlier.map(|policy| {
-                format!("once it is bound, it gets its reclaim policy {policy} again")
-            }),
+            earlier
+                .map(|policy| format!("its reclaim policy returns to {policy} once that is safe")),
         );
         if notes.is_empty() || options.is_for_team() {
             return;
