@@ -22,7 +22,7 @@ use crate::objects::{
 use crate::restore::plan::{
     ActionGround, BackupDetails, KubePlan, PlannedObject, SelectedObject, TargetDetails,
 };
-use crate::restore::rules::{assigned_fields, decide, order};
+use crate::restore::rules::{assigned_fields, decide, order, volume};
 use crate::restore::{KubeOptions, KubeRestoreError};
 
 /// Fills the plan with the chosen objects and their dependencies, sorted by name. Returns the
@@ -152,6 +152,9 @@ async fn read(
         let managers = managed_fields::take(&mut value).map(Arc::new);
         let was_terminating = terminating::deletion_timestamp(&value).is_some();
         normalize::normalize(&name.kind, &mut value, false);
+        if decide::is_claim(&name) {
+            volume::remove_replica_owner(&mut value);
+        }
         let original = name;
         let source = &backup.manifest().items[index].key.source;
         let (adapted, name, left_behind) =

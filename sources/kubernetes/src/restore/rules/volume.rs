@@ -5,6 +5,7 @@
 use serde_json::{Value, json};
 
 use super::assigned_fields;
+use crate::objects::json_fields::{self, text};
 use crate::objects::name::KindName;
 use crate::objects::volume_snapshot;
 
@@ -93,6 +94,21 @@ fn preserve_size(
     let was = std::mem::replace(wanted, live.into());
     let was = was.as_str().unwrap_or_default();
     Some(format!("keeps its current size of {live}; the backup has {was}"))
+}
+
+/// Removes the owner reference with which a StatefulSet has a removed replica's PVC deleted. The next
+/// pod of that name would otherwise take the PVC along.
+pub(crate) fn remove_replica_owner(claim: &mut Value) {
+    let name = text(&claim["metadata"]["name"]).to_owned();
+    let is_replica = |owner: &Value| {
+        owner["kind"] == "Pod" && name.ends_with(&format!("-{}", text(&owner["name"])))
+    };
+    if let Some(Value::Array(owners)) = claim.pointer_mut("/metadata/ownerReferences") {
+        owners.retain(|owner| !is_replica(owner));
+        if owners.is_empty() {
+            json_fields::remove(claim, "/metadata/ownerReferences");
+        }
+    }
 }
 
 /// Returns how many more bytes one PVC requests than the `live` one, if any.

@@ -242,6 +242,15 @@ async fn kubernetes_volumes_of_removed_replicas_are_rescued_for_good() {
         user.script("backup").await;
         let (intact, volumes) = (user.inventory().await, user.volumes().await);
 
+        // An undo does not hand the PVCs back to the pod of the removed replica.
+        simulation.holds_pods.set(true);
+        user.script("k scale sts db --replicas 1; await eval 'k get pvc wal-db-1 -o yaml | grep \"kind: Pod\"'").await;
+        user.script("restore --backup 2 -n $NS --on-conflict overwrite").await;
+        user.stop_pods("").await;
+        user.run("undo --on-conflict skip").await;
+        assert_eq!(user.script("k get pvc -o 'jsonpath={..ownerReferences}'").await, "");
+        user.script("kubectl patch pv $(k get pvc -o 'jsonpath={..volumeName}') -p '{\"spec\": {\"persistentVolumeReclaimPolicy\": \"Delete\"}}'").await;
+
         simulation.holds_pods.set(true);
         user.script("k scale sts db --replicas 1; merge '{spec: {size: 1}}' widget search; await eval 'k get pvc data-db-1 -o yaml | grep \"kind: Pod\"'").await;
         let conflict = user.run("restore --backup 2 -n $NS").await;

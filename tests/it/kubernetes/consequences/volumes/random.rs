@@ -174,19 +174,7 @@ impl History<'_> {
             volumes.iter().all(|(claim, volume)| now.get(claim) == Some(volume)),
             "{volumes:#?} {now:#?}"
         );
-        if !self.has_retained && accident != Accident::Grown {
-            // The operator's volumes keep `Retain` until a restore finds that it has kept their PVCs.
-            self.user
-                .script(&format!(
-                    "restore --backup {backup} --kind widget,pvc -n $NS --on-conflict skip"
-                ))
-                .await;
-            assert_eq!(self.user.policies().await, policies);
-        }
         self.count("rescues");
-        if accident == Accident::OwnerDeleted {
-            self.user.script(&format!("restore --backup {backup} sts/db -n $NS")).await;
-        }
         if let Some(before) = self.before_swap.take().filter(|_| self.random.bool()) {
             let undone = self.user.run("undo --on-conflict skip").await;
             assert!(undone.is_success || undone.reasons == ["holds-data"], "{undone:#?}");
@@ -197,6 +185,17 @@ impl History<'_> {
                 "the undo erased these volumes"
             );
             self.count("undos");
+        } else if !self.has_retained && accident != Accident::Grown {
+            // The operator's volumes keep `Retain` until a restore finds that it has kept their PVCs.
+            self.user
+                .script(&format!(
+                    "restore --backup {backup} --kind widget,pvc -n $NS --on-conflict skip"
+                ))
+                .await;
+            assert_eq!(self.user.policies().await, policies);
+        }
+        if accident == Accident::OwnerDeleted {
+            self.user.script(&format!("restore --backup {backup} sts/db -n $NS")).await;
         }
     }
 }
