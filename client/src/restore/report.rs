@@ -51,7 +51,6 @@ pub struct RestoreReport {
     /// backup. The restore then fails.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub terminating: Vec<String>,
-
     /// Flags that match nothing in the backup.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unmet: Vec<String>,
@@ -95,7 +94,6 @@ impl RestoreReport {
             newest_proved: caveats.complete.as_ref().and_then(EarlierCompleteBackup::backup),
             held_backups: context.before_loss.iter().map(BackupBeforeLoss::view).collect(),
             terminating: terminating::skipped(plan),
-
             unmet: caveats.unmet,
             dangling: caveats.dangling,
             agent,

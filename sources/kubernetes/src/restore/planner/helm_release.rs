@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use backup::opened::OpenedBackup;
-
 use bundle::ItemKind;
 use serde_json::Value;
 
