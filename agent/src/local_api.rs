@@ -275,6 +275,11 @@ impl LocalAgentService {
         self.engine.lock().await.poll_key_requests().await
     }
 
+    /// Decides the losses that wait for confirmation, without waiting for the next backup.
+    pub(crate) async fn confirm_losses(&self) -> std::convert::Infallible {
+        Engine::confirm_losses(&self.engine).await
+    }
+
     /// Takes the next step towards applying the access log.
     pub(crate) async fn apply_access_log(
         &self,

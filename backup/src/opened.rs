@@ -158,6 +158,8 @@ pub struct OpenedBackup {
     env: Env,
     info: BackupInfo,
     keyring: Arc<Keyring>,
+    /// The keys of the backups from which [`Self::take_versions`] has added items.
+    other_keyrings: Vec<Arc<Keyring>>,
     secrets: Arc<KeyBundleSecrets>,
     manifest: Arc<Manifest>,
     manifest_sequence: Sequence,
@@ -290,6 +292,7 @@ impl OpenedBackup {
         let mut opened = Self {
             env: env.clone(),
             keyring: Arc::new(keys.keyring),
+            other_keyrings: Vec::new(),
             secrets: Arc::new(keys.secrets),
             manifest: Arc::new(manifest),
             store,
@@ -412,6 +415,42 @@ impl OpenedBackup {
         items.sort_by(|a, b| a.key.cmp(&b.key));
         let manifest = Manifest { items, source_statuses: Vec::new(), ..(*self.manifest).clone() };
         Self { manifest: Arc::new(manifest), secrets: Arc::new(secrets), ..self.clone() }
+    }
+
+    /// Adds items from another backup of the same key lineage, in place of this one's versions.
+    /// `is_taken` gets each of its items, and this backup's version if there is one.
+    pub fn take_versions(&mut self, other: &Self, is_taken: &dyn Fn(&Item, Option<&Item>) -> bool) {
+        let manifest = Arc::make_mut(&mut self.manifest);
+        let own = |item: &Item| manifest.items.binary_search_by(|it| it.key.cmp(&item.key)).ok();
+        let taken = other
+            .manifest
+            .items
+            .iter()
+            .filter(|it| is_taken(it, own(it).map(|index| &manifest.items[index])));
+        // The numbers of hard link groups are unique only within a backup.
+        let group = |number: u64| number ^ other.info.sequence.get().reverse_bits();
+        let mut items: Vec<Item> =
+            taken.map(|it| Item { hard_link: it.hard_link.map(group), ..it.clone() }).collect();
+        items.append(&mut manifest.items);
+        items.sort_by(|a, b| a.key.cmp(&b.key));
+        items.dedup_by(|later, first| later.key == first.key);
+        manifest.items = items;
+        for status in &other.manifest.source_statuses {
+            if manifest.source_statuses.iter().all(|own| own.source != status.source) {
+                manifest.source_statuses.push(status.clone());
+            }
+        }
+        if other.info.key_bundle != self.info.key_bundle {
+            let mut secrets = KeyBundleSecrets::new();
+            for known in [&self.secrets, &other.secrets] {
+                known
+                    .ids()
+                    .filter_map(|id| known.get(&id))
+                    .for_each(|it| _ = secrets.insert(&self.keyring, it));
+            }
+            self.secrets = Arc::new(secrets);
+            self.other_keyrings.push(other.keyring.clone());
+        }
     }
 
     /// Returns a view of this backup that has only the `wanted` items.
@@ -564,7 +603,10 @@ impl OpenedBackup {
         range: RangeRead<T>,
         bytes: Vec<u8>,
     ) -> Result<Vec<(T, Zeroizing<Vec<u8>>)>, BackupReadError> {
-        let plains = self.decrypt_range(&range, bytes, |_| self.keyring.clone()).await?;
+        let has_keys =
+            |keyring: &&Arc<Keyring>| range.blobs.iter().all(|it| keyring.has_dek(&it.0.dek));
+        let keyring = self.other_keyrings.iter().find(has_keys).unwrap_or(&self.keyring);
+        let plains = self.decrypt_range(&range, bytes, |_| keyring.clone()).await?;
         Ok(range.blobs.into_iter().map(|(_, tag)| tag).zip(plains).collect())
     }
 

@@ -34,6 +34,13 @@ impl CommandLine {
         self
     }
 
+    /// Removes a flag that takes no value.
+    #[must_use]
+    pub fn without_switch(mut self, flag: &str) -> Self {
+        self.words.retain(|word| word != flag);
+        self
+    }
+
     fn has(&self, flag: &str) -> bool {
         self.words.iter().any(|word| word.split('=').next() == Some(flag))
     }

@@ -82,7 +82,7 @@ fn database_gets_its_rows_back_after_git_recreated_it() {
     // In the second accident, the pods still run.
     scenario.run("kubectl -n shop delete pvc --all --wait=false");
     let refused = scenario.attempt(
-        "strongroom restore pvc/data-db-0 pvc/data-db-1 -n shop --at before-deletion --kek kek.key",
+        "strongroom restore pvc/data-db-0 pvc/data-db-1 -n shop --cluster harbour --at before-deletion --kek kek.key",
     );
     println!("{}\n{}", refused.stdout, refused.stderr);
     println!("{}", scenario.run(&next_command(&refused)));

@@ -85,6 +85,7 @@ impl Deletions {
         let Some(Some(Ok(all))) = self.lookup(finding) else { return Vec::new() };
         let mut own = Vec::from_iter(all.iter().filter(|it| {
             finding.held_points.contains(&it.held)
+                && finding.loss.as_ref().is_none_or(|loss| !it.other_losses.contains(&loss.id))
                 && finding
                     .loss
                     .as_ref()

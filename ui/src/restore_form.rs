@@ -22,8 +22,10 @@ pub(crate) const TARGETS: [(&str, &str); 6] = [
 ];
 
 /// The fields that are passed as the flag of the same name, once for each line.
-const FLAG_FIELDS: [&str; 15] = [
+const FLAG_FIELDS: [&str; 17] = [
     "loss",
+    "since",
+    "until",
     "source",
     "namespace",
     "kind",
@@ -40,7 +42,8 @@ const FLAG_FIELDS: [&str; 15] = [
     "on-conflict",
 ];
 /// The checkboxes that are passed as the flag of the same name.
-const SWITCH_FIELDS: [&str; 8] = [
+const SWITCH_FIELDS: [&str; 9] = [
+    "all-groups",
     "prune",
     "reattach-volumes",
     "allow-data-loss",
@@ -53,7 +56,8 @@ const SWITCH_FIELDS: [&str; 8] = [
 const OTHER_FIELDS: [&str; 8] =
     ["cluster", "at", "target", "to", "context", "other", "wait-timeout", "safety-dir"];
 /// The flags that `OTHER_FIELDS` set, apart from those in `TARGETS`.
-const OTHER_FLAGS: [&str; 8] = [
+const OTHER_FLAGS: [&str; 9] = [
+    "deleted",
     "format",
     "context",
     "into-cluster",
@@ -64,8 +68,10 @@ const OTHER_FLAGS: [&str; 8] = [
     "safety-dir",
 ];
 /// The fields that select some of a backup's items, with their names in a sentence.
-const SELECTION_FIELDS: [(&str, &str); 6] = [
+const SELECTION_FIELDS: [(&str, &str); 8] = [
     ("loss", "loss "),
+    ("since", "deleted since "),
+    ("until", "until "),
     ("namespace", "namespace "),
     ("helm-release", "Helm release "),
     ("kind", "kind "),
@@ -129,6 +135,7 @@ pub(crate) fn arguments(form: &Params, local: &LocalSettings<'_>) -> Result<Vec<
         return Err(Error::usage(format!("the field {name:?} cannot be set from the browser")));
     }
     let mut args = target_arguments(form, local)?;
+    args.extend(form.text("since").map(|_| "--deleted".to_owned()));
     args.extend(SWITCH_FIELDS.iter().filter(|name| form.has(name)).map(|name| format!("--{name}")));
     for name in FLAG_FIELDS {
         for line in form.get(name).lines().filter(|line| !line.trim().is_empty()) {

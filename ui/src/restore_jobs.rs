@@ -221,7 +221,9 @@ impl RestoreJobs {
         choices: RestoreChoices,
         activity: Activity,
     ) -> Result<String> {
-        let mut args = vec![choices.backup.point.clone()];
+        // The history chooses the backups of deleted items.
+        let cluster = choices.form.text("since").and(choices.form.text("cluster"));
+        let mut args = vec![cluster.unwrap_or(&choices.backup.point).to_owned()];
         args.extend(form_arguments(&choices.form, &state.options)?);
         args.extend(choices.left_out.values().flat_map(|it| restore_form::flag("exclude", it)));
         (state.options.parse_restore)(&args)?;

@@ -2,7 +2,7 @@
 
 use backup::restore::SafetyCopy;
 use client::Error;
-use client::restore::{FailureReason, RecommendedBackup, RestoreSummary};
+use client::restore::{DeletionGroup, FailureReason, RecommendedBackup, RestoreSummary};
 
 use crate::activity::ActivitySnapshot;
 
@@ -15,6 +15,8 @@ pub(crate) struct RestoreNotices {
     pub(crate) others: Vec<String>,
     /// The backups that the messages and the error recommend instead.
     pub(crate) recommended: Vec<RecommendedBackup>,
+    /// The groups of deletions to choose from.
+    pub(crate) deletion_groups: Vec<DeletionGroup>,
     /// Whether Secrets are left out of YAML files.
     pub(crate) omits_secrets: bool,
 }
@@ -37,6 +39,7 @@ impl RestoreNotices {
             messages: messages.map(|(tone, text)| (tone, text.to_owned())).chain(pin).collect(),
             others: Vec::new(),
             recommended: summary.recommended.clone(),
+            deletion_groups: summary.deletion_groups.clone(),
             omits_secrets: summary.error.as_ref().is_some_and(selects_only_secrets)
                 || summary.targets.iter().any(|target| target.omitted_secrets > 0),
         }

@@ -307,6 +307,7 @@ async fn run_tasks(
         error = Box::pin(establish_session(service, heartbeat_sender, env, &retry_session)) => error,
         never = heartbeat_sender.run(retry_heartbeat) => match never {},
         never = mirror.save_periodically(env) => match never {},
+        never = Box::pin(service.confirm_losses()) => match never {},
         error = Box::pin(on_change::run_change_backups(service, followers)) => error,
         error = Box::pin(key_polling::poll_key_changes(service, config.key_check)) => error,
         error = Box::pin(scheduled::run(service, config, env)) => error,

@@ -310,11 +310,11 @@ impl Advice {
                 let overwrites = self.failures.keys().any(|it| it.reason == Reason::Conflict);
                 let (loss, others) = match overwrites {
                     true => (
-                        "the PVCs and their pods will be replaced, and the other items saved and overwritten, but the volumes of those PVCs are kept",
+                        "the PVCs and their pods will be deleted and recreated, and the other items saved and overwritten, but the volumes of those PVCs are kept",
                         " and restore everything",
                     ),
                     false => (
-                        "the PVCs and their pods will be replaced, but the volumes of those PVCs are kept",
+                        "the PVCs and their pods will be deleted and recreated, but the volumes of those PVCs are kept",
                         "",
                     ),
                 };

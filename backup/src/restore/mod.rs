@@ -60,6 +60,7 @@ pub use safety::{SafetyFile, hold};
 pub use selected_items::{SelectionSurvey, TerminatingItem};
 pub use server_file::convert_server_file;
 pub use server_undo::ServerUndo;
+pub use source_assignment::assign_sources;
 pub use target::{
     Fence, RestoreOptions, RestoreRun, RestoreStep, RestoreTarget, TargetFit, TargetRestore,
 };
@@ -92,8 +93,7 @@ impl<'p> RestorePlan<'p> {
     ) -> Result<Self, RestoreError> {
         check_policy(request.on_conflict, targets)?;
         let manifest = backup.manifest();
-        let assignments =
-            source_assignment::assign_sources(manifest, request.choice.sources.as_ref(), targets);
+        let assignments = assign_sources(manifest, request.choice.sources.as_ref(), targets);
         let sources = assignments.iter().flatten().cloned().collect();
         let mut parts = Vec::with_capacity(targets.len());
         let (mut empty, is_whole) = (None, request.choice.selects_everything());
@@ -122,6 +122,18 @@ impl<'p> RestorePlan<'p> {
     pub fn of(parts: Vec<Box<dyn TargetRestore + 'p>>) -> Self {
         let validations = vec![PlanValidation::default(); parts.len()];
         Self { parts, validations, sources: BTreeSet::new() }
+    }
+
+    /// Adds the parts of a plan that restores from another backup, or into another target.
+    pub fn append(&mut self, mut other: Self) {
+        for part in
+            other.parts.iter_mut().filter(|it| self.parts().any(|own| own.target() == it.target()))
+        {
+            part.follow_earlier_part();
+        }
+        self.parts.extend(other.parts);
+        self.validations.extend(other.validations);
+        self.sources.extend(other.sources);
     }
 
     /// Returns each target's part of the plan, in restore order.

@@ -8,7 +8,7 @@ use super::target::{RestoreTarget, TargetFit};
 
 /// Returns the selected sources that each target restores. A source goes to the target with the
 /// best fit for any of its items. On a tie, the first target wins.
-pub(super) fn assign_sources(
+pub fn assign_sources(
     manifest: &Manifest,
     chosen: Option<&BTreeSet<String>>,
     targets: &[Box<dyn RestoreTarget>],

@@ -147,6 +147,8 @@ pub trait TargetRestore {
     fn history_request(&self) -> Option<HistoryItemFilter> {
         None
     }
+    /// Tells the part that another part of the same plan writes to its target first.
+    fn follow_earlier_part(&mut self) {}
     /// Returns the later backup that an interrupted restore had already chosen for those items.
     fn chosen_later_backup(&self) -> Option<proto_types::Sequence> {
         None

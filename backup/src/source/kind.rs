@@ -2,7 +2,7 @@
 //! which features it supports.
 
 use std::any::Any;
-use std::collections::BTreeMap;
+
 use std::ffi::OsStr;
 use std::fmt::Debug;
 use std::os::unix::ffi::OsStrExt;
@@ -28,9 +28,6 @@ use crate::items::document::DocumentRenderer;
 use crate::patterns::{PatternError, Patterns};
 use crate::progress::Progress;
 
-/// Item counts by group name.
-pub(crate) type GroupCounts<'i> = BTreeMap<&'i [u8], u64>;
-
 /// The registry entry for a kind of source.
 #[derive(Debug)]
 pub struct SourceKind {
@@ -47,8 +44,7 @@ pub struct SourceKind {
     pub diff_renderer: Option<&'static DiffRenderer>,
     /// Displays its items and hides their secret values, if they are not plain files.
     pub document_renderer: Option<&'static DocumentRenderer>,
-    /// Counts items per logical group, such as a namespace.
-    pub parts: Option<for<'i> fn(&[&'i Item]) -> GroupCounts<'i>>,
+
     /// The path of the item that identifies which instance the source reads.
     pub identity: Option<&'static [u8]>,
     /// How its items count toward mass deletion and mass overwrite.

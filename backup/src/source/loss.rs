@@ -58,12 +58,45 @@ pub struct LossRules {
     /// The paths of the items that, if they exist, take the item at this path with them when they
     /// are deleted.
     pub containers: fn(&[u8]) -> Vec<Vec<u8>>,
-    /// Identifies the rotation of a value that may have copies, which all get the same ID.
-    pub rotation_id: RotationId,
+    /// Set if the items are API objects, whose contents show whether a loss does harm.
+    pub objects: Option<ObjectRules>,
 }
 
-/// Derives an ID from an item's path and its old and new content.
-pub type RotationId = fn(&[u8], &[u8], &[u8]) -> Option<[u8; 32]>;
+/// Returns the paths that an object names, given its own path and content.
+pub type NamedPaths<T> = fn(&[u8], &[u8]) -> T;
+
+/// How API objects depend on each other.
+#[derive(Debug, Clone, Copy)]
+pub struct ObjectRules {
+    /// The role of the object at a path.
+    pub role: fn(&[u8]) -> Option<ObjectRole>,
+    /// The objects without which a workload's pods cannot start, or `None` if it runs no pods.
+    pub requirements: NamedPaths<Option<Vec<Vec<u8>>>>,
+    /// The objects with which an object is deleted, besides its containers.
+    pub owners: NamedPaths<Vec<Vec<u8>>>,
+    /// Whether the object with this path and content holds values, and most of them are empty.
+    pub is_blank: fn(&[u8], &[u8]) -> bool,
+    /// Whether a change of the object at a path leaves it useless, given the old and the new content.
+    /// A restore of the deleted object takes the old one.
+    pub is_spoiled: fn(&[u8], &[u8], &[u8]) -> bool,
+    /// Whether the object at a path has its old content again, given the old and the new content.
+    pub is_restored: fn(&[u8], &[u8], &[u8]) -> bool,
+    /// Describes which objects are backed up, given the source's metadata.
+    pub selection: fn(&[u8]) -> String,
+}
+
+/// What the loss of an object can mean for others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ObjectRole {
+    /// Its deletion deletes its contents: a namespace or a CRD.
+    Container,
+    /// It runs pods all the time.
+    Workload,
+    /// It runs pods in another way, as on a schedule.
+    Runner,
+    /// Pods can require it.
+    Dependency,
+}
 
 /// The rules for plain files. Directories and empty files hold no data.
 pub const FILE_RULES: LossRules = LossRules {
@@ -78,7 +111,7 @@ pub const FILE_RULES: LossRules = LossRules {
     is_stream: false,
     is_terminating: |_| false,
     containers: |_| Vec::new(),
-    rotation_id: |_, _, _| None,
+    objects: None,
 };
 
 /// How to distinguish an overwritten item from an edited one.
@@ -100,10 +133,11 @@ pub enum Comparison {
 pub enum GroupScope {
     /// The whole source.
     Source,
-    /// A major part, such as a namespace: most of it.
+    /// A major part, such as a Vault mount: most of it.
     Broad,
-    /// A small part, such as one kind in one namespace: nearly all of it.
-    Narrow,
+    /// A kind of object: most of it is deleted at once, in several namespaces.
+    #[serde(alias = "narrow")]
+    Kind,
     /// A part whose values are often updated together: nearly all of it, not counting replaced values.
     Folder,
 }
@@ -118,6 +152,8 @@ pub enum Damage {
     Corrupted,
     /// It has an unrelated value, which may be valid.
     Replaced,
+    /// It still exists, but its values are empty.
+    Blanked,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

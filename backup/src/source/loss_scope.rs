@@ -49,6 +49,11 @@ pub struct LossScope {
     pub has_overwrites: bool,
     /// Whether one command overwrote them, so that its edits of other objects belong to the loss.
     pub has_edits: bool,
+    /// Whether the only overwrites that belong to the loss are those that left an object blank.
+    pub has_only_blanks: bool,
+    /// The backup before the evidence. An item that was deleted several times was lost in its first
+    /// deletion after it.
+    pub before_evidence: u64,
 }
 
 impl LossScope {

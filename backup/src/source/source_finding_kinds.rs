@@ -51,22 +51,23 @@ proto_types::finding_kinds! {
     KEYS_TOO_LARGE = "source-keys-too-large", Warning, ByItself,
         "restrict `keys` in agent.toml to items that decrypt other data. skipped.txt in the \
          agent's state_dir lists the keys that did not fit";
-    /// Many of a source's items were deleted, at once or over several days. The default
-    /// threshold for a whole source is 30%. This finding is also raised if the output of a
-    /// `command` source shrinks by half. A Kubernetes object counts as deleted as soon as it or its
-    /// namespace is terminating. Each loss is a finding of its own. It holds the last good backup
-    /// (protects it from pruning) until you clear it, or for 30 days after the data is back. The
-    /// cluster stays protected.
-    MASS_DELETION = "source-mass-deletion", Warning or Info "once the lost data is back, or if it \
-        was short-lived or temporary", ByPerson,
+    /// Items were deleted in a way that suggests an accident. They are a large share of a source, or
+    /// match a rule for Kubernetes, which the message names: a namespace, a CRD, a workload, a key,
+    /// an object that a workload requires, or most of a kind. This finding is also raised if the output of a `command` source
+    /// shrinks by half. Each loss is a finding of its own. It holds the last good backup (protects
+    /// it from pruning) until you clear it, or for 30 days after the items match that backup again.
+    /// The cluster stays protected.
+    MASS_DELETION = "source-mass-deletion", Warning or Info "once the items match the backup again, \
+        or if the loss is routine", ByPerson,
         "`strongroom finding list` prints two commands with the loss's ID. If the loss was not \
          intended, run the one that restores it. Otherwise, run the one that clears it";
     /// Many of a source's items were truncated or overwritten, at once or over several days. Their
     /// new content is unrelated to the old, or the same in all of them. Ransomware can cause this.
-    /// Each loss is a finding of its own. It holds the last good backup until you clear it, or for
-    /// 30 days after the data is back.
-    MASS_OVERWRITE = "source-mass-overwrite", Warning or Info "once the lost data is back, or if it \
-        was temporary", ByPerson,
+    /// This finding is also raised if a key, or a Secret or ConfigMap that a workload requires, is
+    /// blanked. Each loss is a finding of its own. It holds the last good backup until you clear it,
+    /// or for 30 days after the items match that backup again.
+    MASS_OVERWRITE = "source-mass-overwrite", Warning or Info "once the items match the backup \
+        again, or if the loss is routine", ByPerson,
         "`strongroom finding list` prints two commands with the loss's ID. If the loss was not \
          intended, run the one that restores it. Otherwise, run the one that clears it";
     /// A source is empty, or lost more than half of its items. A partial loss counts only if at
@@ -76,10 +77,10 @@ proto_types::finding_kinds! {
     EMPTIED = "source-emptied", Warning, Either,
         "if this was not intended, check for an unmounted volume, or run `strongroom restore --backup ID`. If it was intended, run `strongroom \
          finding clear`. Clearing the finding allows that backup to be pruned";
-    /// A directory or namespace that had five or more items is now empty. The
+    /// A directory that had five or more items is now empty. The
     /// last backup before the loss is protected from pruning while this finding is active.
     PART_EMPTIED = "source-part-emptied", Warning, Either,
-        "the agent's log names the directory or namespace. If this was not intended, check for an unmounted \
+        "the agent's log names the directory. If this was not intended, check for an unmounted \
          volume, or run `strongroom restore --backup ID`. \
          If it was intended, run `strongroom finding clear`. Clearing the finding allows that \
          backup to be pruned";

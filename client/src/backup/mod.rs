@@ -9,7 +9,7 @@
 //! ```
 
 mod api_server;
-mod compare;
+pub(crate) mod compare;
 mod export;
 pub mod formats;
 mod hold;

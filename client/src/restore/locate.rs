@@ -1,11 +1,11 @@
 //! Locates the backup to restore, on the coordinators, in a bucket or in an export file.
 
 use backup::OpenedBackup;
-use backup::store::RecencyClaim;
+use backup::store::{BackupSelector, RecencyClaim};
 use backup::text::escape::plain;
 use jiff::tz::TimeZone;
 use proto::v1::ReadPurpose;
-use proto_types::{BackupId, Code, LogTime};
+use proto_types::{BackupId, Code, LogTime, Sequence};
 
 use super::RestoreContext;
 use crate::backup::formats::server_file::ServerFile;
@@ -14,7 +14,11 @@ use crate::backup::{
 };
 use crate::{Result, datetime};
 
-pub(super) async fn find(context: &RestoreContext<'_>) -> Result<LocatedBackup> {
+/// `chosen` replaces the backup that the location selects.
+pub(super) async fn find(
+    context: &RestoreContext<'_>,
+    chosen: Option<Sequence>,
+) -> Result<LocatedBackup> {
     let (cluster, selector, at) = match context.backup {
         BackupLocation::File { path, partial } => {
             let Some(kind) = ServerFile::detect(path) else {
@@ -24,7 +28,9 @@ pub(super) async fn find(context: &RestoreContext<'_>) -> Result<LocatedBackup> 
                 kind.open(path, (&context.request.targets, context.key), context.session).await?;
             return Ok(LocatedBackup::without_fleet(store));
         }
-        BackupLocation::Fleet { cluster, selector, at } => (cluster, *selector, at.as_ref()),
+        BackupLocation::Fleet { cluster, selector, at } => {
+            (cluster, chosen.map_or(*selector, BackupSelector::Sequence), at.as_ref())
+        }
     };
     match find_backup(context.session, cluster, selector, ReadPurpose::Restore).await {
         Err(error) if at.is_some() && error.code() == Code::PointNotFound => {

@@ -10,6 +10,7 @@ mod advice;
 pub mod agent_reinstall;
 mod audit;
 mod cluster_keys;
+mod deletion_window;
 pub mod drill;
 mod drill_target;
 mod locate;
@@ -40,6 +41,7 @@ use self::advice::caveats::PlanCaveats;
 pub use self::advice::last_complete::CompleteBackup;
 use self::agent_reinstall::RepeatedArgs;
 pub(crate) use self::audit::RestoreAudit;
+pub use self::deletion_window::DeletionWindow;
 pub use self::manifest_target::ManifestTarget;
 pub use self::report::{
     DifferenceView, DirectoryPlanView, DirectoryReportView, DirectoryView, ExtraView, ItemView,
@@ -51,11 +53,14 @@ pub use self::reviewed::{
     RecommendedBackup, RestoreSummary, TargetSummary, preview, restore_as_previewed, summarize,
 };
 pub use self::selection::before_deletion::{BackupBeforeDeletion, before_deletion};
+pub use self::selection::deleted::DeletionGroup;
+pub use self::selection::deletion_caveats::{DeletionCaveat, DeletionCaveatView, DeletionsView};
 use self::selection::held_backups::BackupBeforeLoss;
 pub use self::selection::held_backups::HeldBackup;
 pub use self::selection::loss::before_loss;
 pub use self::selection::objects::ObjectQuery;
 pub use self::selection::request::RestoreRequest;
+use self::selection::version_backups::VersionBackups;
 pub use self::undo::journal::{
     JournalState, JournaledRestore, UndoCommand, journaled_restores, remove_expired_journals,
 };
@@ -122,6 +127,26 @@ pub trait RestoreObserver {
     /// holds, such as the result of [`before_loss`].
     fn selected_loss(&self) -> Option<u64> {
         None
+    }
+
+    /// Returns a period, to restore the items that were deleted in it, each in its last version. The
+    /// backup's location then only names the cluster.
+    fn selected_deletions(&self) -> Option<DeletionWindow> {
+        None
+    }
+
+    /// Returns the index of the group to restore, if that period has several. With `None`, the restore
+    /// fails, and its error has a command for each group.
+    fn choose_deletions(&self, _groups: &[DeletionGroup]) -> Result<Option<usize>> {
+        Ok(None)
+    }
+
+    /// Receives the exact period of the deletions that are about to be planned.
+    fn restores_deletions(&self, _window: DeletionWindow) {}
+
+    /// Returns the command that repeats this restore for another period. Flags may be appended to it.
+    fn deletions_command(&self, cluster: &str, window: DeletionWindow) -> String {
+        crate::shell::restore_command(&[cluster.to_owned()], &window.to_args())
     }
 
     /// Returns the instruction for selecting the backup `id` instead, for use in remedies.
@@ -202,6 +227,8 @@ struct RestoreContext<'a> {
     observer: &'a dyn RestoreObserver,
     /// Earlier backups with the selection, if the chosen one is empty or follows a loss.
     before_loss: Vec<BackupBeforeLoss>,
+    /// Set if the history has chosen the items and their versions.
+    versions: Option<VersionBackups>,
 }
 
 impl<'a> RestoreContext<'a> {
@@ -213,14 +240,24 @@ impl<'a> RestoreContext<'a> {
         observer: &'a dyn RestoreObserver,
     ) -> Result<Self> {
         let options = request.options()?;
-        Ok(Self { session, backup, key, request, options, observer, before_loss: Vec::new() })
+        Ok(Self {
+            session,
+            backup,
+            key,
+            request,
+            options,
+            observer,
+            before_loss: Vec::new(),
+            versions: None,
+        })
     }
 
     /// Runs the whole restore. `recorder` holds the user's review, if there is one.
     async fn run(mut self, recorder: Option<&SummaryRecorder<'_>>) -> Result<RestoreReport> {
         let (session, mode) = (self.session, self.request.mode);
-        let (found, losses) =
-            selection::held_backups::with_losses(&self, Box::pin(locate::find(&self))).await?;
+        let lost = Box::pin(selection::deleted::find(&self)).await?;
+        let locate = Box::pin(locate::find(&self, lost.as_ref().and_then(|it| it.newest_backup())));
+        let (found, losses) = selection::held_backups::with_losses(&self, locate).await?;
         // `steps` owns the store, so its lease is released while the result is recorded.
         let info = found.store.backup().clone();
         let connection = session.last_connection().filter(|_| self.has_coordinators());
@@ -232,11 +269,15 @@ impl<'a> RestoreContext<'a> {
             // Open the backup, and resolve the selection against it.
             let mut opened = Box::pin(found.open(self.key, session)).await?;
             origin::confirm(&self, &mut opened)?;
+            if let Some(lost) = lost {
+                let combined = selection::version_backups::combine(&mut self, lost, &mut opened);
+                self.versions = Some(Box::pin(combined).await?);
+            }
             self.request.objects.resolve_kinds(&mut self.options.choice, &opened).await?;
             self.before_loss = selection::held_backups::find(&opened, losses, &self).await;
             self.before_loss.iter().for_each(|backup| session.observer().warn(&backup.warning()));
             selection::objects::select(&mut self, &opened).await?;
-            selection::loss::select(&mut self, &opened).await?;
+            self.versions.iter().for_each(|versions| versions.narrow(&mut self.options));
 
             // Build, validate and show the plan. These steps are the same in every mode.
             let plan = self.plan(&opened).await?;
@@ -272,6 +313,7 @@ impl<'a> RestoreContext<'a> {
             if let Err(error) = advice::verdict::check(&self, &opened, &outcome, advice).await {
                 return Err(selection::missing::explain_remains(error, &self, &opened).await);
             }
+            self.versions.iter().try_for_each(|versions| versions.view.require_complete())?;
             require_intact(&opened).map(|()| report)
         };
         let done: Result<RestoreReport> = steps.await;
@@ -289,7 +331,7 @@ impl<'a> RestoreContext<'a> {
             Ok(report) => return Ok(report),
             Err(error) => selection::held_backups::advise(error, &self),
         };
-        if !self.backup.is_file() {
+        if !self.backup.is_file() && self.versions.is_none() {
             error = advice::absent::explain(error, &info, &self).await;
         }
         if let Some(undo) = undo {
@@ -313,7 +355,11 @@ impl<'a> RestoreContext<'a> {
         {
             return Err(selection::missing::explain_no_match(error, self, opened).await);
         }
-        let mut plan = match RestorePlan::make(opened, &self.options, &self.request.targets).await {
+        let made = match &self.versions {
+            Some(versions) => Box::pin(versions.plan(self, opened)).await,
+            None => RestorePlan::make(opened, &self.options, &self.request.targets).await,
+        };
+        let mut plan = match made {
             Ok(plan) => plan,
             Err(error @ RestoreError::NothingFor { .. }) => return Err(error.into()),
             Err(error) => {

@@ -16,7 +16,7 @@ use super::advice::caveats::PlanCaveats;
 use super::advice::last_complete::EarlierCompleteBackup;
 use super::selection::held_backups::BackupBeforeLoss;
 use super::selection::terminating;
-use super::{CompleteBackup, HeldBackup, RestoreContext, UndoCommand, locate};
+use super::{CompleteBackup, DeletionsView, HeldBackup, RestoreContext, UndoCommand, locate};
 use crate::backup::TrustView;
 use crate::backup::items::targets::has_directory;
 use crate::datetime;
@@ -51,6 +51,9 @@ pub struct RestoreReport {
     /// backup. The restore then fails.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub terminating: Vec<String>,
+    /// What the history showed, if it has chosen the items. `point` is then the newest of their backups.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub deleted: Option<DeletionsView>,
     /// Flags that match nothing in the backup.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unmet: Vec<String>,
@@ -94,6 +97,7 @@ impl RestoreReport {
             newest_proved: caveats.complete.as_ref().and_then(EarlierCompleteBackup::backup),
             held_backups: context.before_loss.iter().map(BackupBeforeLoss::view).collect(),
             terminating: terminating::skipped(plan),
+            deleted: context.versions.as_ref().map(|versions| versions.view.clone()),
             unmet: caveats.unmet,
             dangling: caveats.dangling,
             agent,

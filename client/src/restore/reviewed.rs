@@ -10,9 +10,13 @@ use backup::restore::{
     RestoreOutcome, RestorePlan, TargetReport, TargetRestore, TargetReview, excludable_paths,
     incomplete_sources,
 };
+use proto_types::LogTime;
 use source_kubernetes::restore::readiness_summary;
 
-use super::{RestoreContext, RestoreObserver, RestoreReport, RestoreRequest, UndoCommand};
+use super::{
+    CommandLine, DeletionGroup, DeletionWindow, RestoreContext, RestoreObserver, RestoreReport,
+    RestoreRequest, UndoCommand,
+};
 
 use crate::backup::{BackupKey, BackupLocation, TrustView, status_word};
 use crate::restore::agent_reinstall::{RepeatedArgs, is_key_flag};
@@ -34,6 +38,8 @@ pub struct RestoreSummary {
     pub trust: Option<TrustView>,
     /// Earlier backups to restore instead, with the same arguments. Only [`summarize`] has them.
     pub recommended: Vec<RecommendedBackup>,
+    /// The groups of deletions to choose from, if the window has several.
+    pub deletion_groups: Vec<DeletionGroup>,
 }
 
 /// A backup from before a loss or a deletion.
@@ -129,7 +135,8 @@ pub async fn restore_as_previewed(
 
 /// Runs [`preview`] or, given its result, [`restore_as_previewed`]. `args` are the arguments of the
 /// equivalent `strongroom restore` without the backup, for the commands that messages recommend. A
-/// `--loss ID` among them narrows the restore to that loss.
+/// `--loss ID` among them narrows the restore to that loss, and those of a [`DeletionWindow`] to its
+/// deletions.
 #[proto::boxed]
 pub async fn summarize(
     session: &Session,
@@ -168,6 +175,10 @@ impl SummaryRecorder<'_> {
         }
         self.review.replace(review);
         Ok(())
+    }
+
+    fn value_of(&self, flag: &str) -> Option<&String> {
+        self.args.iter().skip_while(|word| *word != flag).nth(1)
     }
 
     pub(super) fn set_undo(&self, undo: UndoCommand) {
@@ -251,7 +262,28 @@ impl RestoreObserver for SummaryRecorder<'_> {
     }
 
     fn selected_loss(&self) -> Option<u64> {
-        self.args.iter().skip_while(|word| *word != "--loss").nth(1)?.parse().ok()
+        self.value_of("--loss")?.parse().ok()
+    }
+
+    fn selected_deletions(&self) -> Option<DeletionWindow> {
+        let time = |flag| {
+            let time: jiff::Timestamp = self.value_of(flag)?.parse().ok()?;
+            Some(LogTime::from_millis(time.as_millisecond().try_into().ok()?))
+        };
+        let takes_all_groups = self.args.iter().any(|word| word == "--all-groups");
+        let since = self.value_of("--since").map(|_| time("--since").unwrap_or_default())?;
+        Some(DeletionWindow { since, until: time("--until"), takes_all_groups })
+    }
+
+    fn choose_deletions(&self, groups: &[DeletionGroup]) -> Result<Option<usize>> {
+        self.summary.borrow_mut().deletion_groups = groups.to_vec();
+        Ok(None)
+    }
+
+    fn deletions_command(&self, cluster: &str, window: DeletionWindow) -> String {
+        let words =
+            ["restore", cluster].map(str::to_owned).into_iter().chain(self.args.iter().cloned());
+        window.apply_to(CommandLine::new(words)).to_string()
     }
 
     fn repeated_args(&self) -> RepeatedArgs {

@@ -124,7 +124,7 @@ proto_types::finding_kinds! {
     AGENT_OFFLINE = "agent-offline", Warning, ByItself,
         "start the agent, or check its log and its connection to the coordinators. If the cluster \
          no longer exists, run `strongroom cluster revoke NAME`";
-    /// An agent has cleared a finding about lost data, usually because the data is back. The backup
+    /// An agent has cleared a finding about lost data, usually because the items have returned. The backup
     /// from before the loss stays held for 30 days.
     LOSS_ENDED = "loss-ended", Info, Either,
         "no action is needed. To release the backup now, run `strongroom finding clear`";

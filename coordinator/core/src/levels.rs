@@ -84,3 +84,7 @@ pub const BUCKET_CHECKS_LEVEL: Level = Level::new(10);
 /// From this level on, a token records its creator and ends with that user's access, and findings
 /// report grants that do not match their user.
 pub const OFFBOARDING_LEVEL: Level = Level::new(10);
+
+/// From this level on, clearing a loss releases only its own hold, and a routine loss that becomes
+/// significant counts toward the limit of those.
+pub(crate) const SEPARATE_HOLDS_LEVEL: Level = Level::new(11);

@@ -179,7 +179,7 @@ pub const HELD_PER_FINDING_MAX: usize = 64;
 /// Number of a cluster's significant losses, and of its routine ones, at which records are merged.
 pub const LOSSES_MAX: usize = 64;
 pub const ROUTINE_LOSSES_MAX: usize = 16;
-/// How long a significant loss keeps its holds after the data is back: 30 days.
+/// How long a significant loss keeps its holds after its items have returned: 30 days.
 pub const LOSS_HOLD_MS: u64 = 30 * 24 * 60 * 60 * 1000;
 /// How long a routine loss keeps its holds: seven days.
 pub const ROUTINE_LOSS_HOLD_MS: u64 = 7 * 24 * 60 * 60 * 1000;

@@ -52,7 +52,7 @@ impl Level {
     /// The first level, and the lowest that this release supports.
     pub const OLDEST: Self = Self(1);
     /// The highest level that this release supports.
-    pub const NEWEST: Self = Self(10);
+    pub const NEWEST: Self = Self(11);
 
     /// Wraps a number.
     pub const fn new(number: u16) -> Self {

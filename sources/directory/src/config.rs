@@ -23,7 +23,6 @@ pub const KIND: SourceKind = SourceKind {
     items: None,
     document_renderer: None,
     diff_renderer: None,
-    parts: None,
     identity: None,
     loss: FILE_RULES,
     findings: finding_kinds::ALL,

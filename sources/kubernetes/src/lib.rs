@@ -10,6 +10,7 @@ pub mod backup_api;
 mod config;
 mod content_search;
 pub mod finding_kinds;
+mod loss;
 mod objects;
 mod rbac;
 pub mod restore;

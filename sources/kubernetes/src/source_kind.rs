@@ -12,7 +12,6 @@ use bundle::ItemKind;
 use proto::env::Env;
 
 use super::backup::change_watcher::{KubernetesChangeWatcher, mirror_of};
-use super::backup::inventory::namespaces;
 use super::backup::issues;
 use super::backup::source::{KubernetesSource, kinds_of};
 use super::config::{KubernetesConfig, read};
@@ -29,9 +28,8 @@ pub const KIND: SourceKind = SourceKind {
     items: Some(SourceItemType { kind: ItemKind::Object, is_called: has_name }),
     document_renderer: Some(&super::objects::document::RENDERER),
     diff_renderer: Some(&super::objects::object_diff::DIFF_RENDERER),
-    parts: Some(namespaces),
     identity: Some(CLUSTER_ITEM),
-    loss: super::backup::loss::RULES,
+    loss: super::loss::RULES,
     findings: finding_kinds::ALL,
     validator: Some(|input| Box::pin(super::backup::validation::validate(input))),
 };

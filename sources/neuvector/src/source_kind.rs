@@ -22,7 +22,6 @@ pub const KIND: SourceKind = SourceKind {
     items: None,
     document_renderer: Some(&super::document::RENDERER),
     diff_renderer: Some(&super::diff::DIFF_RENDERER),
-    parts: None,
     identity: None,
     loss: super::items::LOSS_RULES,
     findings: finding_kinds::ALL,

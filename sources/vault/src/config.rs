@@ -27,7 +27,6 @@ pub const KIND: SourceKind = SourceKind {
     items: Some(ITEMS),
     document_renderer: Some(&super::records::document::RENDERER),
     diff_renderer: Some(&super::records::diff::DIFF_RENDERER),
-    parts: None,
     identity: None,
     loss: super::records::LOSS_RULES,
     findings: finding_kinds::ALL,

@@ -3,13 +3,14 @@
 
 use std::ops::Range;
 use std::path::Path;
+use std::time::Duration;
 
 use proto_types::Code;
 use serde_json::{Value, json};
 use tests::faults::crash_points::noise;
 use tests::fleet::NODES;
 use tests::servers::consul::Consul;
-use tests::wait::until_true;
+use tests::wait::{until_true, until_with_timeout};
 use tests::{Agent, Cli, Fleet, SharedFleet, TestFleetSettings, text};
 
 use crate::kubernetes::backup::start_cluster;
@@ -196,40 +197,43 @@ async fn mass_loss_in_command_output_is_found() {
 }
 
 #[tests::second_tier]
-async fn mass_loss_in_kubernetes_is_found_but_a_release_is_not() {
-    let test = "mass_loss_in_kubernetes_is_found_but_a_release_is_not";
-    let Some((_fleet, server, agent)) = start_cluster(test, "").await else { return };
-    let shop = "/api/v1/namespaces/shop";
+async fn loss_of_a_required_secret_is_confirmed_without_another_backup() {
+    let test = "loss_of_a_required_secret_is_confirmed_without_another_backup";
+    let Some((_fleet, server, mut agent)) = start_cluster(test, "").await else { return };
+    let (secrets, deployments) =
+        ("/api/v1/namespaces/shop/secrets", "/apis/apps/v1/namespaces/shop/deployments");
     server.create("/api/v1/namespaces", &json!({"metadata": {"name": "shop"}})).await;
-    let object = |number: u32, chart: &str, value: &str| {
-        let metadata = json!({"name": format!("plan-{number}"), "labels": {"chart": chart}});
-        json!({"metadata": metadata, "data": {"key": value}})
-    };
-    let update = async |plural: &str, chart: &str, value: &str| {
-        for number in 0..6 {
-            let (path, object) =
-                (format!("{shop}/{plural}/plan-{number}"), object(number, chart, value));
-            server.request("PUT", &path, Some(&object)).await.expect("updated");
-        }
-    };
-    for (plural, number) in
-        ["secrets", "configmaps"].iter().flat_map(|it| (0..6).map(move |n| (it, n)))
-    {
-        server.create(&format!("{shop}/{plural}"), &object(number, "v1", "MQ==")).await;
+    let secret = |name: &str| json!({"metadata": {"name": name}, "data": {"key": "MQ=="}});
+    for name in ["plan-used", "plan-unused"] {
+        server.create(secrets, &secret(name)).await;
     }
+    let container =
+        json!({"name": "web", "image": "web", "envFrom": [{"secretRef": {"name": "plan-used"}}]});
+    let labels = json!({"app": "web"});
+    let template = json!({"metadata": {"labels": labels}, "spec": {"containers": [container]}});
+    let spec = json!({"selector": {"matchLabels": labels}, "template": template});
+    server.create(deployments, &json!({"metadata": {"name": "web"}, "spec": spec})).await;
     agent.backup().await;
-    update("secrets", "v2", "MQ==").await;
-    update("configmaps", "v2", "2.0.0").await;
-    let released = agent.backup().await;
-    assert_eq!(losses(&agent).await, []);
 
-    update("secrets", "v2", "Mg==").await;
-    let overwritten = agent.backup().await;
-    assert_loss(&agent, OVERWRITE, released).await;
-    clear(&agent, OVERWRITE, "kubernetes").await;
-    server.delete(&format!("{shop}/configmaps")).await;
+    server.delete(&format!("{secrets}/plan-unused")).await;
     agent.backup().await;
-    assert_loss(&agent, DELETION, overwritten).await;
+    assert_eq!(losses(&agent).await, []);
+    server.delete(&format!("{secrets}/plan-used")).await;
+    let newest = agent.backup().await;
+    assert_eq!(severity(&agent, DELETION).await, "info");
+    reinstall(&mut agent).await;
+    let confirmed =
+        async || Some(finding(&agent, DELETION).await).filter(|it| it["severity"] == "warning");
+    let found =
+        until_with_timeout(Duration::from_secs(240), "the loss is confirmed", confirmed).await;
+    assert!(
+        found["message"]
+            .as_str()
+            .unwrap()
+            .contains("(rule: a workload requires a lost object, kinds: Secret)"),
+        "{found}"
+    );
+    assert_eq!((losses(&agent).await.len(), &found["loss"]["end_point"]), (1, &json!(newest)));
 }
 
 #[tests::second_tier]
@@ -402,9 +406,10 @@ async fn slow_mass_deletion_survives_retention_and_restore_names_it() {
     assert_eq!(agent.cli.json(&arguments).await["held_backups"], Value::Null);
     assert_eq!(count_files(&to), 20);
 
+    // The largest recent backup is kept regardless of the findings.
     for kind in [DELETION, "source-emptied"] {
         clear(&agent, kind, "directory").await;
     }
     agent.backup().await;
-    crate::retention::pruning::until_left(&agent.cli, "harbour", &[6, 7, 8]).await;
+    crate::retention::pruning::until_left(&agent.cli, "harbour", &[1, 6, 7, 8]).await;
 }

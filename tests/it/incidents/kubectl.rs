@@ -8,11 +8,6 @@ pub(super) const CONTENTS: &str = "kubectl get configmaps,secrets,deployments -n
 
 /// Returns the command that applies an environment's configuration to the namespace `shop`.
 pub(super) fn apply(environment: &str) -> String {
-    apply_first(environment, usize::MAX)
-}
-
-/// Like [`apply`], but stops after `count` manifests.
-fn apply_first(environment: &str, count: usize) -> String {
     let mut manifests =
         vec!["{apiVersion: v1, kind: Namespace, metadata: {name: shop}}".to_owned()];
     for name in ["api", "web", "jobs", "db", "cache", "mail"] {
@@ -29,7 +24,7 @@ fn apply_first(environment: &str, count: usize) -> String {
             ),
         ]);
     }
-    manifests.truncate(count);
+
     format!("kubectl apply -f - <<'END'\n---\n{}\nEND", manifests.join("\n---\n"))
 }
 
@@ -77,50 +72,37 @@ async fn incident_deleted_namespace() {
 }
 
 #[tests::second_tier]
-async fn incident_bad_kubectl_apply() {
-    let Some((mut site, before)) = deploy_shop("incident_bad_kubectl_apply").await else { return };
-    // The agent backs up in the middle of a slow apply. Until then, it has changed only a ConfigMap.
-    site.run(&apply_first("staging", 2)).await;
+async fn incident_blanked_secrets_between_a_rotation_and_a_hotfix() {
+    let test = "incident_blanked_secrets_between_a_rotation_and_a_hotfix";
+    let Some((mut site, _)) = deploy_shop(test).await else { return };
+    let set = |names: &str, value: &str| {
+        format!(r#"kubectl -n shop patch secret {names} -p '{{"stringData":{{"key":"{value}"}}}}'"#)
+    };
+    let values = "kubectl -n shop get secret api db mail web -o go-template='{{range .items}}{{.data.key | base64decode}} {{end}}'";
+    site.run("kubectl -n shop set env deployment/api --from secret/api").await;
+    site.run(&set("api db mail web", "old")).await;
     site.back_up().await;
-    site.run(&apply("staging")).await;
-    site.remedy("source-mass-overwrite").await;
-    site.expect_risk().await;
+    site.run(&set("db", "")).await;
+    site.back_up().await;
+    site.run(&set("api mail", "rotated")).await;
+    site.back_up().await;
+    site.run(&set("api web", "")).await;
+    site.back_up().await;
     site.let_days_pass().await;
-
-    let remedy = site.remedy("source-mass-overwrite").await;
-    let restore = recommended(&remedy, "restore");
-    site.end_risk();
-    site.run(&restore).await;
-    assert_eq!(site.run(CONTENTS).await, before);
-
-    site.back_up().await;
-    site.clear_findings().await;
-    site.expect_green().await;
-}
-
-#[tests::second_tier]
-async fn incident_overwrite_between_a_scale_up_and_a_hotfix() {
-    let test = "incident_overwrite_between_a_scale_up_and_a_hotfix";
-    let Some((site, before)) = deploy_shop(test).await else { return };
-    site.run("kubectl -n shop scale deployment api --replicas=5").await;
-    site.back_up().await;
-    let manifests = apply("staging");
-    let lines = manifests.lines().filter(|line| !line.contains("Deployment"));
-    site.run(&lines.collect::<Vec<_>>().join("\n")).await;
-    site.remedy("source-mass-overwrite").await;
-    // A change within five seconds would count as part of the same command.
-    tokio::time::sleep(std::time::Duration::from_secs(6)).await;
-    site.run(r#"kubectl -n shop patch secret db -p '{"stringData":{"key":"hotfix"}}'"#).await;
+    site.expect_risk().await;
+    site.run(&set("web", "hotfix")).await;
     site.back_up().await;
 
     let restore = recommended(&site.remedy("source-mass-overwrite").await, "restore");
-    let done = site.try_run(&restore).await;
-    assert!(done.exit == 0 && done.stderr.contains("core/Secret/shop/db"), "{}", done.stderr);
-    let replicas =
-        site.run("kubectl -n shop get deployment api -o jsonpath={.spec.replicas}").await;
-    assert_eq!(replicas, "5");
-    site.run("kubectl -n shop scale deployment api --replicas=1").await;
-    assert_eq!(site.run(CONTENTS).await, before);
+    let preview = site.try_run(&format!("{restore} --dry-run")).await;
+    assert!(
+        preview.stderr.contains("after the loss to 1 item: Secret shop/web"),
+        "{}",
+        preview.stderr
+    );
+    site.end_risk();
+    site.run(&restore).await;
+    assert_eq!(site.run(values).await, "rotated old rotated old ");
     site.back_up().await;
     site.expect_green().await;
 }

@@ -306,3 +306,25 @@ async fn neuvector_full_restore_retries_import_until_export_matches() {
     whole(&[&OVERWRITE[..], &["--neuvector-key-file", text(&key)]].concat()).await.success();
     assert!(state(&neuvector).await.contains_key("registry/quay-hub"));
 }
+
+#[tests::second_tier]
+async fn deleted_neuvector_groups_and_rules_return_from_their_own_backups() {
+    let test = "deleted_neuvector_groups_and_rules_return_from_their_own_backups";
+    let Some((neuvector, _fleet, agent)) = start_neuvector(test).await else { return };
+    back_up_complete(&agent).await;
+    let mut lost = lose_group(&neuvector).await;
+    back_up_complete(&agent).await;
+    lost.push("policy/default/rule/9".to_owned());
+    remove(&neuvector, &["policy/default/rule/9"]).await;
+    set_order(&neuvector, ORDER, &[2]).await;
+    back_up_complete(&agent).await;
+
+    let (kubeconfig, safety) = (neuvector.admin(), agent.directory().join("safety"));
+    let window = ["restore", &agent.cluster, "--deleted", "--since", "1h", "--to-neuvector"];
+    let local = ["--kubeconfig", text(&kubeconfig), "--safety-dir", text(&safety)];
+    let report = run_with_kek(&agent, &[&window[..], &local].concat()).await.success().json();
+    let (now, mut order) = (state(&neuvector).await, ids(&neuvector, ORDER).await);
+    assert!(lost.iter().all(|key| now.contains_key(key)), "{report}");
+    order.sort_unstable();
+    assert_eq!(order, [1, 2, 3, 9], "{report}");
+}

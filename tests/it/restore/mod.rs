@@ -1,5 +1,6 @@
 //! Tests of restoring files.
 
+mod deleted;
 mod errors;
 mod incomplete_backup;
 mod interrupted;

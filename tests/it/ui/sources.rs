@@ -198,3 +198,24 @@ async fn ui_hides_older_versions_of_a_key() {
     agent.start().await;
     assert_hidden(&browse(&agent, &[]).await.0, &older, "directory/db.env", "hunter").await;
 }
+
+#[tests::second_tier]
+async fn list_of_deleted_items_restores_those_of_a_period() {
+    let fleet = SharedFleet::fleet().await;
+    let source = fleet.scratch("files");
+    let agent = Agent::enroll(&fleet, fleet.cluster(), &source, &[]).await;
+    for (deleted, written) in [("none", "first"), ("first", "second"), ("second", "kept")] {
+        let _ = std::fs::remove_file(source.join(deleted));
+        std::fs::write(source.join(written), written).unwrap();
+        agent.backup().await;
+    }
+    let (ui, _) = browse(&agent, &[]).await;
+    let list = ui.finished(&format!("/search?deleted=on&cluster={}", agent.cluster)).await;
+    let form = format!("cluster={}&since=1h", agent.cluster);
+    assert!(list.contains(&format!("/restores?{}", form.replace('&', "&#38;"))), "{list}");
+    let (job, _) = ui.preview(&format!("{form}&target=to&to=back")).await;
+    assert_eq!(ui.post(&job, "confirm=back").await.0, 200);
+    let result = ui.finished(&job).await;
+    let exists = |name: &str| agent.directory().join("back").join(name).exists();
+    assert_eq!(["first", "second", "kept"].map(exists), [true, true, false], "{result}");
+}

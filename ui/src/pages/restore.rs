@@ -148,7 +148,7 @@ pub(super) async fn start_preview(
     form: &Params,
     left_out: BTreeMap<String, String>,
 ) -> Result<Reply> {
-    let (state, keys) = (&request.state, request.keys()?);
+    let (state, keys, form) = (&request.state, request.keys()?, &with_exact_period(request, form)?);
     let args = form_arguments(form, &state.options)?;
     let cluster = form.text("cluster").ok_or_else(|| Error::usage("choose a cluster"))?;
     let loss = form.text("loss").and_then(|id| id.parse().ok());
@@ -167,6 +167,20 @@ pub(super) async fn start_preview(
     let choices = RestoreChoices { form: form.clone(), left_out, backup, key_index };
     let url = state.restores.add(state.clone(), choices, request.activity.clone())?;
     Ok(Reply::Redirect { url, notice: String::new() })
+}
+
+/// Resolves the period of deletions, so that the restore uses the one that was previewed.
+fn with_exact_period(request: &PageRequest, form: &Params) -> Result<Params> {
+    let Some(since) = form.text("since") else { return Ok(form.clone()) };
+    if form.text("at").is_some() {
+        return Err(Error::usage("enter either a point in time or a period of deletions"));
+    }
+    let since = request.parse_time("Deleted since", since, TimeArgumentUsage::Since)?;
+    let until = form
+        .text("until")
+        .map(|it| request.parse_time("Deleted until", it, TimeArgumentUsage::Until(Some(&since))));
+    let until = until.transpose()?.map(|it| datetime::rfc3339(it.time)).unwrap_or_default();
+    Ok(form.clone().with("since", datetime::rfc3339(since.time)).with("until", until))
 }
 
 /// Finds the backup from before the deletion of the items that `args` select, and notes why it was chosen.

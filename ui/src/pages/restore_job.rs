@@ -202,10 +202,15 @@ pub(crate) async fn confirm(request: &PageRequest) -> Result<Reply> {
 /// Previews the same items with the option or the backup that a button of the preview sets.
 pub(crate) async fn change_options(request: &PageRequest) -> Result<Reply> {
     let mut choices = request.state.restores.get(&request.id)?.choices.clone();
-    for name in ["on-conflict", "include-secrets", "allow-data-loss", "reattach-volumes"] {
+    for name in
+        ["on-conflict", "include-secrets", "allow-data-loss", "reattach-volumes", "all-groups"]
+    {
         if let Some(value) = request.form.text(name) {
             choices.form = choices.form.with(name, value);
         }
+    }
+    if let Some(since) = request.form.text("since") {
+        choices.form = choices.form.with("since", since).with("until", request.form.get("until"));
     }
     if let Some(backup) = request.form.text("at") {
         // The suggested directory is named after its backup.

@@ -1,5 +1,7 @@
 //! The search of item names or contents in all clusters and kept backups.
 
+use std::collections::BTreeSet;
+
 use askama::Template;
 use client::Result;
 use client::backup::{
@@ -11,12 +13,15 @@ use super::history;
 use crate::activity::{Activity, ActivitySnapshot};
 use crate::fleet_search::SearchSnapshot;
 use crate::layout::{IN_PROGRESS, Reply};
-use crate::params::Pager;
+use crate::params::{Pager, Params};
 use crate::request::PageRequest;
 use crate::{restore_form, text};
 
 const ITEMS_PER_PAGE: usize = 50;
 const ITEMS_MAX: usize = 1000;
+/// The period that the form for restoring deleted items suggests.
+const DEFAULT_PERIOD: &str = "1h";
+const RESTORE_BUTTONS_MAX: usize = 3;
 /// Maximum number of periods shown for one item. Its history has the others.
 const PERIODS_MAX: usize = 3;
 
@@ -29,6 +34,8 @@ struct SearchPage<'a> {
     is_complete: bool,
     activity: ActivitySnapshot,
     items: &'a [FoundItem],
+    /// For the clusters in a list of deleted items, the form that restores those of a period.
+    bulk_restores: Vec<(&'a str, String)>,
     /// Number of backups searched so far.
     backups: usize,
     /// The clusters with an error or a note, errors first.
@@ -69,7 +76,17 @@ pub(crate) async fn show(request: &PageRequest) -> Result<Reply> {
             || it.origin == Some("unproven")
     });
     caveats.sort_by_key(|it| (it.error.is_none(), it.unread.is_empty(), it.notes.is_empty()));
+    let listed =
+        items.iter().filter(|_| request.query.has("deleted")).map(|it| it.cluster.as_str());
+    let form = |cluster: &str| {
+        let filters = ["namespace", "kind"].into_iter();
+        let form =
+            filters.fold(Params::default(), |form, name| form.with(name, request.query.get(name)));
+        form.with("cluster", cluster).with("since", DEFAULT_PERIOD).url("/restores")
+    };
+    let clusters = BTreeSet::from_iter(listed).into_iter().take(RESTORE_BUTTONS_MAX);
     let page = SearchPage {
+        bulk_restores: clusters.map(|it| (it, form(it))).collect(),
         request,
         in_contents,
         view,

@@ -1,13 +1,20 @@
 //! Reports findings about the sources to the coordinators after each backup.
 
+use std::convert::Infallible;
+use std::time::Duration;
+
 use proto::v1;
 use proto_types::Epoch;
+use tokio::sync::Mutex;
 
 use super::Engine;
 use crate::backup::findings::{self, SourceIssueCounts};
 use crate::backup::findings_client::FindingsClient;
 use crate::backup::loss::{CommittedChange, LossCheck};
 use crate::keys::notices::KeyNotice;
+
+/// The shortest time between two attempts to decide a loss.
+const CONFIRMATION_PAUSE: Duration = Duration::from_secs(5);
 
 impl Engine {
     /// Raises and clears findings if they differ from the last report.
@@ -89,8 +96,31 @@ impl Engine {
         newest: &v1::Point,
         change: Option<CommittedChange>,
     ) {
+        self.loss_check().run(newest, change).await;
+    }
+
+    /// Confirms or dismisses the losses that are due, for as long as any is waiting. The engine is
+    /// unlocked in between.
+    pub(crate) async fn confirm_losses(engine: &Mutex<Self>) -> Infallible {
+        let has_suspects = engine.lock().await.loss.has_suspects.clone();
+        let mut is_reported = true;
+        loop {
+            let delay = {
+                let engine = engine.lock().await;
+                engine.loss.confirmation_delay(&engine.env)
+            };
+            if delay.is_none() && is_reported {
+                has_suspects.notified().await;
+                continue;
+            }
+            tokio::time::sleep(delay.unwrap_or_default().max(CONFIRMATION_PAUSE)).await;
+            is_reported = Box::pin(engine.lock().await.loss_check().review()).await;
+        }
+    }
+
+    fn loss_check(&mut self) -> LossCheck<'_> {
         let (findings, session) = (self.findings(), self.session.as_ref());
-        let mut check = LossCheck {
+        LossCheck {
             loss: &mut self.loss,
             config: &self.config,
             env: &self.env,
@@ -98,8 +128,7 @@ impl Engine {
             loader: session
                 .map(|it| it.loader(&self.state_dir, &self.client, &self.config.cluster)),
             previous: self.previous.as_ref(),
-        };
-        check.run(newest, change).await;
+        }
     }
 
     /// Returns a client that manages findings as the active agent.

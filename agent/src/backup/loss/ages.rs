@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use backup::source::loss_scope::NAMESPACE_KIND;
 use bundle::Item;
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +13,7 @@ const DAY_MILLIS: u64 = 86_400_000;
 const OLD_NAME_MILLIS: u64 = 90 * DAY_MILLIS;
 const NAMES_MAX: usize = 20_000;
 
-/// The ages of a source's young items, and of its deleted ones, whose names may return.
+/// The ages of a source's young items, and its deleted old ones, which stay old if they return.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct NameAges {
@@ -26,39 +25,42 @@ pub(super) struct NameAges {
     unknown_until_ms: u64,
 }
 
-const fn is_short(first_ms: u64, end_ms: u64) -> bool {
-    first_ms > 0 && end_ms.saturating_sub(first_ms) < DAY_MILLIS
+/// Returns whether a name that appeared at `first_ms` is still young. Objects take longer than files
+/// to settle, because preview environments live for days.
+fn is_short(step: &SourceTransition<'_>, first_ms: u64) -> bool {
+    let days = if step.rules.objects.is_some() { 7 } else { 1 };
+    first_ms > 0 && step.at_ms.saturating_sub(first_ms) < days * DAY_MILLIS
 }
 
 impl NameAges {
+    pub(super) fn is_young(&self, step: &SourceTransition<'_>, item: &Item) -> bool {
+        self.names.get(&step.name(item)).is_some_and(|it| is_short(step, it.0))
+    }
+
     /// Records a step. Returns the names of the removed items whose removal is routine.
     pub(super) fn record(
         &mut self,
         step: &SourceTransition<'_>,
         changes: &[ItemChange<'_>],
     ) -> HashSet<u64> {
-        let is_young = |item: &Item| {
-            self.names.get(&step.name(item)).is_some_and(|it| is_short(it.0, step.at_ms))
-        };
-        let deleted = || changes.iter().filter(|it| it.new.is_none()).filter_map(|it| it.old);
-        // The loss of an old namespace includes the items that were recently added to it.
-        let old_namespaces: HashSet<String> = deleted()
-            .filter(|item| !is_young(item))
-            .filter_map(|item| Some(step.place(item)).filter(|it| it.kind == NAMESPACE_KIND))
-            .map(|place| place.area)
-            .collect();
-        let is_routine = |item: &&Item| {
-            step.is_temporary(item)
-                || is_young(item) && !old_namespaces.contains(&step.place(item).area)
-        };
-        let routine = deleted().filter(is_routine).map(|item| step.name(item)).collect();
+        let deleted = changes.iter().filter(|it| it.new.is_none()).filter_map(|it| it.old);
+        let routine = deleted.filter(|item| step.is_temporary(item) || self.is_young(step, item));
+        let routine = routine.map(|item| step.name(item)).collect();
 
         let is_known = self.was_complete && step.at_ms >= self.unknown_until_ms;
         for change in changes {
             match (change.old, change.new) {
                 (Some(old), None) => self.names.entry(step.name(old)).or_default().1 = step.at_ms,
                 (None, Some(new)) => {
-                    let first_ms = if is_known { step.appeared_ms } else { 0 };
+                    // An object's modification time is when it was created.
+                    let created = u64::try_from(new.modified.seconds)
+                        .ok()
+                        .filter(|_| step.rules.objects.is_some());
+                    let first_ms = if is_known {
+                        step.appeared_ms
+                    } else {
+                        created.unwrap_or(0).saturating_mul(1000)
+                    };
                     self.names.entry(step.name(new)).or_insert((first_ms, 0)).1 = 0;
                 }
                 _ => {}
@@ -70,23 +72,19 @@ impl NameAges {
 
     fn forget(&mut self, step: &SourceTransition<'_>) {
         self.names.retain(|_, &mut (first_ms, deleted_ms)| match deleted_ms {
-            0 => is_short(first_ms, step.at_ms),
-            _ if is_short(first_ms, deleted_ms) => step.is_recent(deleted_ms),
+            0 => is_short(step, first_ms),
+            _ if is_short(step, first_ms) => false,
             _ => step.at_ms.saturating_sub(deleted_ms) < OLD_NAME_MILLIS,
         });
         if self.names.len() <= NAMES_MAX {
             return;
         }
-        // Short-lived names go first, then those in use, which become old.
-        let rank = |&(first_ms, deleted_ms): &(u64, u64)| match deleted_ms {
-            0 => (1, first_ms),
-            _ if is_short(first_ms, deleted_ms) => (0, deleted_ms),
-            _ => (2, deleted_ms),
-        };
+        // The names in use go first, and become old.
+        let rank = |&(first_ms, deleted_ms): &(u64, u64)| (deleted_ms, first_ms);
         let mut all: Vec<_> = std::mem::take(&mut self.names).into_iter().collect();
         all.sort_by_key(|(_, times)| rank(times));
         self.names = all.split_off(all.len() - NAMES_MAX).into_iter().collect();
-        if all.last().is_some_and(|(_, times)| rank(times).0 == 2) {
+        if all.last().is_some_and(|(_, times)| times.1 > 0) {
             self.unknown_until_ms = step.at_ms + step.config.window_millis();
         }
     }

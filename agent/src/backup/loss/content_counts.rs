@@ -1,16 +1,17 @@
-//! Counts the content of a source in a backup, in total and by part: keys, directories and
-//! namespaces. Performs no I/O.
+//! Counts the content of a source in a backup, in total and by part: keys and directories.
+//! Performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use backup::history::item_comparison::is_key;
 use backup::source::ancestors;
 use backup::text::escape;
-use bundle::{BlobLocation, Completeness, Item, ItemKind, Piece};
+use bundle::{Completeness, Item, ItemKind, Piece};
 use serde::{Deserialize, Serialize};
 
 use super::transition::{SourceTransition, is_content};
 
-/// Maximum number of directories or namespaces that are tracked individually.
+/// Maximum number of directories that are tracked individually.
 const PARTS_MAX: usize = 1000;
 /// Number of a source's largest files that are tracked by name.
 const LARGEST_MAX: usize = 16;
@@ -26,7 +27,7 @@ pub(super) enum SourcePart {
     Whole,
     /// The source's keys.
     Keys,
-    /// A directory or namespace.
+    /// A directory.
     Top(Vec<u8>),
     /// The total size of the source's files.
     Bytes,
@@ -50,14 +51,8 @@ impl SourcePart {
     }
 
     /// Returns the parts whose item count includes this item.
-    pub(super) fn containing(
-        step: &SourceTransition<'_>,
-        item: &Item,
-    ) -> impl Iterator<Item = Self> + use<> {
-        let tops: Vec<Vec<u8>> = match item.kind {
-            ItemKind::Object => step.place(item).namespace().map(Vec::from).into_iter().collect(),
-            _ => ancestors(&item.key.path).map(<[u8]>::to_vec).collect(),
-        };
+    pub(super) fn containing(item: &Item) -> impl Iterator<Item = Self> + use<> {
+        let tops: Vec<Vec<u8>> = ancestors(&item.key.path).map(<[u8]>::to_vec).collect();
         tops.into_iter()
             .map(Self::Top)
             .chain([Self::Whole])
@@ -120,9 +115,7 @@ impl SourceCensus {
         census.sizes =
             [(SourcePart::Whole, whole), (SourcePart::Keys, keys), (SourcePart::Bytes, bytes)]
                 .into();
-        let parts = step.kind.and_then(|kind| Some((kind.parts?)(&step.live)));
-        let parts = parts.filter(|all| all.len() <= PARTS_MAX).unwrap_or_default();
-        let tops = directories(step).into_iter().chain(parts);
+        let tops = directories(step).into_iter();
         census.sizes.extend(tops.map(|(top, size)| (SourcePart::Top(top.to_vec()), size)));
         census
     }
@@ -174,9 +167,4 @@ fn directories<'a>(step: &SourceTransition<'a>) -> Vec<(&'a [u8], u64)> {
         step.starting_with(&[path, &b"/"[..]].concat()).iter().filter(|it| is_content(it)).count()
     };
     found.into_iter().map(|path| (path, size(path) as u64)).collect()
-}
-
-fn is_key(item: &Item) -> bool {
-    let mut pieces = item.content.iter();
-    pieces.any(|piece| matches!(piece, Piece::Blob { location: BlobLocation::Key, .. }))
 }

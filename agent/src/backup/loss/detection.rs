@@ -4,17 +4,19 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 
 use backup::source::loss::{Damage, GroupScope};
+use backup::source::loss_scope::NAMESPACE_KIND;
 use bundle::Item;
 
-use super::burst::GAP_MILLIS;
+use super::evidence::LossRule;
 use super::incident::LossIncident;
 use super::ledger::{SourceLedger, series_of};
 use super::rotation;
 use super::threshold::{self, GroupId, LostItem, ONSET_MILLIS};
-use super::transition::{IntactItems, SourceTransition};
+use super::transition::{BackupTransition, IntactItems, SourceTransition};
+use crate::backup::findings_client::HELD_MAX;
 
-/// How long after its last overwrite a command's edits can still reach a backup.
-const TRAILING_MILLIS: u64 = 5000;
+/// A longer pause between two losses means that they are not from the same command.
+pub(super) const GAP_MILLIS: u64 = 30_000;
 
 /// The groups that reached a threshold, and the backups from before their losses.
 struct MassLoss {
@@ -33,24 +35,44 @@ impl LostItem {
     const fn is_object(&self) -> bool {
         !self.place.kind.is_empty()
     }
+
+    /// Returns whether the step lost it, and no incident has it yet.
+    pub(super) const fn is_new(&self, step: &BackupTransition<'_>) -> bool {
+        !self.is_settled && self.awaited_by.is_none() && self.last_good == step.from
+    }
 }
 
 impl LossIncident {
-    /// Returns whether the held backups have the item, and the incident can still grow.
+    /// Returns whether the incident can still grow, and is of a type that can have the item.
     fn can_take(&self, lost: &LostItem) -> bool {
+        let is_held = self.backups.last().is_some_and(|held| lost.modified <= *held);
+        // A namespace that is deleted again has been recreated in between.
+        let kinds = self.scope.areas.get(&lost.place.area);
+        let is_repeated = lost.rule == Some(LossRule::Container)
+            && kinds.is_some_and(|it| it.contains(NAMESPACE_KIND));
         !self.is_undone
+            && !is_repeated
             && !self.is_in_bytes
-            && (lost.is_routine || !self.is_routine)
-            && self.backups.last().is_some_and(|held| lost.modified <= *held)
+            && (!self.is_routine || self.is_unconfirmed || lost.is_routine && !self.is_dismissed())
+            && if self.has_evidence() { self.is_alike_damage(lost) } else { is_held }
     }
 
-    fn take(&mut self, lost: &mut LostItem, end: u64) {
+    pub(super) fn take(&mut self, lost: &mut LostItem, end: u64) {
         self.count(lost.damage);
         self.scope.add(&lost.place);
-        self.scope.has_overwrites |= lost.is_overwritten();
-        (self.end, self.last_ms) = (end, self.last_ms.max(lost.at_ms));
-        (lost.is_settled, lost.incident) = (true, self.opened_in);
-        lost.awaited_by = (!lost.is_routine).then_some(self.is_overwrite);
+        self.scope.has_overwrites |= lost.is_overwritten() && !lost.is_rewritten;
+        self.end = end;
+        // Other losses must not keep the window open in a busy namespace.
+        if lost.rule.is_some() || !self.has_evidence() && lost.is_routine == self.is_routine {
+            self.last_ms = self.last_ms.max(lost.at_ms);
+        }
+        let is_held = self.backups.iter().any(|it| (lost.modified..=lost.last_good).contains(it));
+        if self.has_evidence() && !is_held && self.backups.len() < HELD_MAX {
+            self.backups.insert(lost.last_good);
+        }
+        // Stronger evidence can still take the items of an unconfirmed incident.
+        (lost.is_settled, lost.incident) = (!self.is_unconfirmed, self.key());
+        lost.awaited_by = (!self.is_routine || self.is_unconfirmed).then_some(self.is_overwrite);
     }
 }
 
@@ -58,39 +80,47 @@ impl SourceLedger {
     /// Adds the step's lost items to open incidents, or opens new ones.
     pub(super) fn detect(&mut self, step: &SourceTransition<'_>) {
         let is_active = |it: &LossIncident| it.is_active(step.at_ms);
-        let has_area =
-            |it: &LossIncident, lost: &LostItem| it.scope.areas.contains_key(&lost.place.area);
+        let has_area = |it: &LossIncident, lost: &LostItem| {
+            it.scope.has_only_blanks || it.scope.areas.contains_key(&lost.place.area)
+        };
+        let is_near = |it: &LossIncident, lost: &LostItem| match lost.place.area.is_empty() {
+            true if lost.is_object() => !lost.is_routine,
+            _ => has_area(it, lost),
+        };
+        let has_group = |it: &LossIncident, lost: &LostItem| {
+            !lost.is_routine
+                && it.is_overwrite == lost.is_overwritten()
+                && lost.groups.iter().any(|group| it.groups.contains(group))
+        };
         self.extend(step, |it, lost| {
-            is_active(it) && has_area(it, lost) && it.is_overwrite == lost.is_overwritten()
+            let is_alike = !it.is_unconfirmed && it.is_overwrite == lost.is_overwritten();
+            is_active(it) && is_alike && has_area(it, lost) && is_near(it, lost)
         });
+        self.open_for_evidence(step, |lost, rule| !lost.is_routine && !rule.waits());
         let start_ms = self.start_of_command(step);
         let is_sudden = |lost: &LostItem| lost.at_ms >= start_ms;
+        self.extend(step, |it, lost| {
+            is_active(it) && it.rule == Some(LossRule::Kind) && has_group(it, lost)
+        });
         self.open_if_mass_loss(step, start_ms, false, |it| is_sudden(it) && !it.is_routine);
         self.extend(step, |it, lost| {
-            let is_near = has_area(it, lost) || lost.is_object() && lost.place.area.is_empty();
-            let is_same_trend = it.is_slow
-                && step.is_recent(it.at_ms)
-                && it.is_overwrite == lost.is_overwritten()
-                && lost.groups.iter().any(|group| it.groups.contains(group));
-            is_active(it) && is_near || is_same_trend && !lost.is_routine
+            let is_same_trend = it.is_slow && step.is_recent(it.at_ms) && has_group(it, lost);
+            is_active(it) && is_near(it, lost) || is_same_trend && lost.rule.is_none()
         });
+        self.open_for_evidence(step, |_, rule| rule.waits());
         // Passwords that change one by one over days are being rotated.
         let is_rotated = |lost: &LostItem| {
             lost.is_object()
                 && lost.damage == Damage::Replaced
                 && step.at_ms.saturating_sub(lost.at_ms) > ONSET_MILLIS
         };
-        self.open_if_mass_loss(step, start_ms, false, |it| !it.is_routine && !is_rotated(it));
-        self.open_if_mass_loss(step, start_ms, true, |it| it.is_routine || is_sudden(it));
-    }
-
-    /// Moves the end of an overwrite to this step, if the same command has edited more objects.
-    pub(super) fn add_trailing_edits(&mut self, step: &SourceTransition<'_>) {
-        for incident in self.incidents.iter_mut().filter(|it| it.scope.has_edits && !it.is_undone) {
-            if step.at_ms.saturating_sub(incident.last_ms) <= TRAILING_MILLIS
-                && incident.scope.areas.keys().any(|area| self.bursts.has_changed(step, area))
-            {
-                (incident.end, incident.is_current) = (step.to, false);
+        self.open_if_mass_loss(step, start_ms, false, |it| {
+            !it.is_routine && !is_rotated(it) && it.awaited_by.is_none()
+        });
+        match step.rules.objects {
+            Some(_) => self.open_for_evidence(step, |lost, _| lost.is_routine),
+            None => {
+                self.open_if_mass_loss(step, start_ms, true, |it| it.is_routine || is_sudden(it))
             }
         }
     }
@@ -118,7 +148,7 @@ impl SourceLedger {
         step: &SourceTransition<'_>,
         continues: impl Fn(&LossIncident, &LostItem) -> bool,
     ) {
-        for lost in self.lost.iter_mut().filter(|it| !it.is_settled && it.last_good == step.from) {
+        for lost in self.lost.iter_mut().filter(|it| it.is_new(step)) {
             let mut open = self.incidents.iter_mut().rev();
             if let Some(incident) = open.find(|it| it.can_take(lost) && continues(it, lost)) {
                 incident.take(lost, step.to);
@@ -147,9 +177,7 @@ impl SourceLedger {
         let core: Vec<&LostItem> = self.pending().filter(|it| is_core(it)).collect();
         let is_overwrite = 2 * core.iter().filter(|it| it.is_overwritten()).count() > core.len();
         let areas: HashSet<String> = core.iter().map(|it| it.place.area.clone()).collect();
-        // An item that had just begun to terminate may own the lost ones, and a restore would then
-        // skip them.
-        let owners: HashSet<u64> = self.terminating.iter().map(|it| step.hash([&it[..]])).collect();
+
         let is_member = |it: &LostItem| {
             let is_alike = it.is_overwritten() == is_overwrite && it.is_routine == is_routine;
             let is_of_command = match it.at_ms >= start_ms {
@@ -160,26 +188,24 @@ impl SourceLedger {
                 }
                 false => false,
             };
-            let is_owner = owners.contains(&it.name)
-                && is_alike
-                && step.at_ms.saturating_sub(it.at_ms) <= ONSET_MILLIS;
-            !it.is_settled
-                && (it.is_routine || !is_routine)
-                && (is_core(it) || is_of_command || is_owner)
+
+            !it.is_settled && (it.is_routine || !is_routine) && (is_core(it) || is_of_command)
         };
         let members: Vec<&mut LostItem> = self.lost.iter_mut().filter(|it| is_member(it)).collect();
         let Some(earliest) = members.iter().map(|it| it.last_good).min() else { return };
         let first = if is_routine { earliest } else { first.min(earliest) };
-        // The command that overwrote the items may have edited others first.
+
         let modified = members.iter().map(|it| it.modified).max().unwrap_or(0);
-        let burst_start = members.iter().filter_map(|it| it.burst_start).min();
-        let first = burst_start.map_or(first, |start| start.max(modified).min(first));
+        let is_of_source = groups.iter().any(|group| group.0 == GroupScope::Source);
+        let rule = if is_of_source { LossRule::Share } else { LossRule::Kind };
         let mut incident = LossIncident {
             is_overwrite,
             is_routine,
             is_slow: members.iter().any(|it| step.at_ms.saturating_sub(it.at_ms) > ONSET_MILLIS),
             backups: [first, if modified <= first { first } else { last }].into(),
             groups: groups.clone(),
+            rule: step.rules.objects.map(|_| rule),
+            serial: self.incidents.iter().map(|it| it.key() + 1).max().unwrap_or(0),
             ..LossIncident::opened(step)
         };
         members.into_iter().for_each(|lost| incident.take(lost, step.to));
@@ -217,7 +243,15 @@ impl SourceLedger {
         let open = self.incidents.iter().filter(|it| !it.is_undone && !it.is_routine);
         let open: Vec<_> = open.filter(|it| is_sudden && step.is_recent(it.at_ms)).collect();
         let (mut groups, mut backups) = (Vec::new(), BTreeSet::new());
-        for (group, (intact, lost)) in &members {
+        for (group, (intact, lost)) in &mut members {
+            if group.0 == GroupScope::Kind {
+                lost.retain(|it| {
+                    !it.is_overwritten() && step.at_ms.saturating_sub(it.at_ms) <= ONSET_MILLIS
+                });
+                if lost.iter().all(|it| it.place.area == lost[0].place.area) {
+                    continue;
+                }
+            }
             let has_open_loss = open.iter().any(|it| it.groups.contains(group));
             let held =
                 threshold::backups_to_hold(group.0, has_open_loss, intact, lost, step.config);
@@ -235,9 +269,16 @@ impl SourceLedger {
             let size = if rotation::is_log(&item.key.path) { 0 } else { item.size };
             step.counts(item).then(|| (self.history(step.name(item)).since, size))
         };
-        step.runs()
-            .map(|(groups, run)| (groups, run.iter().filter_map(describe).collect()))
-            .collect()
+        let mut all = Vec::new();
+        for (groups, run) in step.runs() {
+            // Only the settled objects of a kind count.
+            let (young, settled): (Vec<&Item>, Vec<&Item>) = run
+                .iter()
+                .partition(|it| step.rules.objects.is_some() && self.ages.is_young(step, it));
+            all.push((vec![(GroupScope::Source, 0)], young.iter().filter_map(describe).collect()));
+            all.push((groups, settled.iter().filter_map(describe).collect()));
+        }
+        all
     }
 
     /// Drops the deletions that only trim a series: each has a recent successor, and most of the

@@ -39,7 +39,7 @@ impl ItemDiff {
     pub(super) fn samples<'a>(
         &'a self,
         source: &str,
-        rules: &'a LossRules,
+        rules: &LossRules,
         current: &'a Manifest,
     ) -> Vec<Sample<'a>> {
         let changed = self.old.iter().enumerate().filter(|(_, old)| old.key.source == source);
@@ -50,7 +50,10 @@ impl ItemDiff {
             let needs_content = matches!(comparison, Comparison::Head | Comparison::Document(_));
             needs_content.then_some((index, old, new, comparison))
         });
-        let changed: Vec<_> = changed.collect();
+        // Each object that shrank is read, because a single blanked one can be a loss.
+        let (shrunk, changed): (Vec<_>, Vec<_>) = changed.partition(|(_, old, new, comparison)| {
+            matches!(comparison, Comparison::Document(_)) && new.size < old.size
+        });
         // The first two parts of an object's path are its group and kind.
         let object_type = |item: &'a Item, comparison| {
             let parts = if matches!(comparison, Comparison::Head) { 0 } else { 2 };
@@ -58,11 +61,12 @@ impl ItemDiff {
         };
         let types = changed.chunk_by(|a, b| object_type(a.1, a.3).eq(object_type(b.1, b.3)));
         let runs = types.flat_map(|of_type| of_type.chunks(of_type.len().div_ceil(SAMPLE_MAX)));
-        runs.map(|run| {
-            let (_, old, new, comparison) = run[run.len() / 2];
-            Sample { old, new, comparison, rules, represents: run.iter().map(|it| it.0).collect() }
-        })
-        .collect()
+        runs.chain(shrunk.chunks(1))
+            .map(|run| {
+                let (_, old, new, comparison) = run[run.len() / 2];
+                Sample { old, new, comparison, represents: run.iter().map(|it| it.0).collect() }
+            })
+            .collect()
     }
 }
 
@@ -71,7 +75,6 @@ pub(super) struct Sample<'a> {
     pub(super) old: &'a Item,
     pub(super) new: &'a Item,
     pub(super) comparison: Comparison,
-    rules: &'a LossRules,
     /// Indexes into [`ItemDiff::old`].
     represents: Vec<usize>,
 }
@@ -80,10 +83,6 @@ pub(super) struct Sample<'a> {
 pub(super) struct SampleResult {
     pub(super) represents: Vec<usize>,
     pub(super) damage: Damage,
-    /// See [`LossRules::rotation_id`].
-    pub(super) rotation: Option<[u8; 32]>,
-    /// The IDs of the old and the new values. Unlike the content, they ignore metadata.
-    pub(super) values: Option<[[u8; 32]; 2]>,
 }
 
 impl Sample<'_> {
@@ -93,11 +92,9 @@ impl Sample<'_> {
             Comparison::Document(compare) => compare(old, new)?,
             _ => backup::source::loss::compare(old, new)?,
         };
-        let rotation = (self.rules.rotation_id)(&self.old.key.path, old, new);
-        let rotation = rotation.filter(|_| damage == Damage::Replaced);
-        let id = |content| (self.rules.rotation_id)(&self.old.key.path, content, content);
-        let values = id(old).zip(id(new)).map(Into::into);
-        Some(SampleResult { represents: self.represents.clone(), damage, rotation, values })
+        let is_guess = damage == Damage::Blanked && self.represents.len() > 1;
+        let damage = if is_guess { Damage::Replaced } else { damage };
+        Some(SampleResult { represents: self.represents.clone(), damage })
     }
 }
 

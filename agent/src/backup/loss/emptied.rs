@@ -163,11 +163,7 @@ impl EmptiedParts {
                 _ => is_loss(part, most, left),
             };
             let is_reclassified = *part == SourcePart::Keys && before.is_reclassified(step);
-            // A namespace cannot be unmounted, so the mass deletion says all there is to say.
-            let is_reported = matches!(part, SourcePart::Top(_))
-                && before_deletion.is_some()
-                && step.kind.is_some_and(|kind| kind.parts.is_some());
-            let is_new = is_lost && !is_reclassified && !is_reported;
+            let is_new = is_lost && !is_reclassified;
             let full = sizes.iter().rfind(|it| is_new && is_full(it.size, most));
             let full = full.copied();
             sizes.retain(|it| it.size > left && !is_lost && !is_reclassified);

@@ -9,7 +9,7 @@ use proto_types::{BundleId, Sequence};
 
 use crate::backup::loss::diff::ItemDiff;
 use crate::backup::loss::incident::FindingContext;
-use crate::backup::loss::transition::BackupTransition;
+use crate::backup::loss::transition::{BackupTransition, ItemHasher};
 use crate::backup::loss::{LossDetector, LossLedger};
 use crate::config::LossDetectionConfig;
 
@@ -80,7 +80,8 @@ fn record_as(
     let (to, diff) = (current.sequence.get(), ItemDiff::default());
     let step = BackupTransition {
         config: &LossDetectionConfig::default(),
-        hash_key: [0; 32],
+        hasher: ItemHasher([0; 32]),
+        suspects: &Default::default(),
         watched: &[],
         from: to - 1,
         to,
@@ -204,14 +205,14 @@ fn emptied_finding_is_raised_until_content_returns() {
         (
             vec![both.clone(), one],
             one_message(
-                "1 directory or namespace is now empty; it had 9 items; last full point: 1; \
+                "1 directory is now empty; it had 9 items; last full point: 1; \
                  see the agent's log for names",
             ),
         ),
         (
             vec![cluster.clone(), empty_shop.clone()],
             one_message(
-                "1 directory or namespace is now empty; it had 5 items; last full point: 1; \
+                "1 directory is now empty; it had 5 items; last full point: 1; \
                  see the agent's log for names",
             ),
         ),

@@ -1,4 +1,4 @@
-//! A detected loss, and the finding that reports it. Its plain text has only counts and backup IDs,
+//! A detected loss, and the finding that reports it. Its plain text has only counts, kinds and backup IDs,
 //! unless the configuration discloses namespaces (invariant K1). Performs no I/O.
 
 use std::collections::BTreeSet;
@@ -12,8 +12,8 @@ use proto_types::shell::quoted;
 use proto_types::{BackupId, FindingKind, count};
 use serde::{Deserialize, Serialize};
 
-use super::burst::GAP_MILLIS;
 use super::content_counts::SourcePart;
+use super::evidence::{CONFIRM_MILLIS, LossRule};
 use super::threshold::{GroupId, LostItem};
 use super::transition::SourceTransition;
 use crate::backup::findings_client::HELD_MAX;
@@ -22,6 +22,8 @@ use crate::backup::findings_client::HELD_MAX;
 const NAMED_MAX: usize = 8;
 /// Maximum number of namespaces that a message discloses.
 const NAMESPACES_MAX: usize = 3;
+/// Maximum number of kinds that a message names.
+const KINDS_MAX: usize = 6;
 
 /// A loss, from its detection until its finding is cleared.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,6 +36,14 @@ pub(super) struct LossIncident {
     pub(super) id: u64,
     /// The backup in which it was detected.
     pub(super) opened_in: u64,
+    /// Distinguishes the incidents that were detected in the same backup.
+    pub(super) serial: u64,
+    /// Set for a loss of objects.
+    pub(super) rule: Option<LossRule>,
+    /// Whether it is routine only until its evidence has lasted.
+    pub(super) is_unconfirmed: bool,
+    /// Whether the ledger has all of its items, although it has no `groups`.
+    pub(super) is_tracked: bool,
     /// The backups to hold. The first is the last good one. A later one has newer versions of some
     /// lost items.
     pub(super) backups: BTreeSet<u64>,
@@ -64,7 +74,7 @@ pub(super) struct LossIncident {
     pub(super) is_in_bytes: bool,
     /// Whether the backup that was to be held had already been pruned.
     pub(super) is_pruned: bool,
-    /// Whether the lost data is back. This clears the finding for an emptied part. Only a user can
+    /// Whether the lost items have returned. This clears the finding for an emptied part. Only a user can
     /// clear that for a mass loss (invariant B6).
     pub(super) is_undone: bool,
     pub(super) at_ms: u64,
@@ -79,7 +89,7 @@ impl LossIncident {
     /// Returns an empty incident that this step detects.
     pub(super) fn opened(step: &SourceTransition<'_>) -> Self {
         let source_kind = step.kind.map(|kind| kind.name.to_owned()).unwrap_or_default();
-        let scope = LossScope { source_kind, ..LossScope::default() };
+        let scope = LossScope { source_kind, before_evidence: step.from, ..LossScope::default() };
         Self {
             opened_in: step.to,
             at_ms: step.at_ms,
@@ -92,13 +102,29 @@ impl LossIncident {
 
     /// Returns whether the command that caused it may still be running.
     pub(super) const fn is_active(&self, now_ms: u64) -> bool {
-        now_ms.saturating_sub(self.last_ms) <= GAP_MILLIS
+        now_ms.saturating_sub(self.last_ms) <= CONFIRM_MILLIS
+    }
+
+    /// Returns the number by which its lost items refer to it.
+    pub(super) fn key(&self) -> u64 {
+        self.opened_in.max(self.serial)
+    }
+
+    /// Returns whether it was never confirmed, because its evidence did not last.
+    pub(super) fn is_dismissed(&self) -> bool {
+        self.is_routine && !self.is_unconfirmed && self.rule.is_some_and(LossRule::waits)
+    }
+
+    /// Gives up noticing a restore, because the ledger has forgotten some of the lost items.
+    pub(super) fn stop_tracking(&mut self) {
+        self.groups.clear();
+        self.is_tracked = false;
     }
 
     /// Returns whether the item must be restored before the incident is undone.
     pub(super) fn awaits(&self, lost: &LostItem) -> bool {
-        !self.is_routine
-            && (lost.awaited_by, lost.incident) == (Some(self.is_overwrite), self.opened_in)
+        (!self.is_routine || self.is_unconfirmed)
+            && (lost.awaited_by, lost.incident) == (Some(self.is_overwrite), self.key())
     }
 
     pub(super) const fn kind(&self) -> &'static FindingKind {
@@ -118,7 +144,7 @@ impl LossIncident {
     pub(super) fn count(&mut self, damage: Damage) {
         match damage {
             Damage::Deleted => self.deleted += 1,
-            Damage::Corrupted | Damage::Replaced => self.overwritten += 1,
+            Damage::Corrupted | Damage::Replaced | Damage::Blanked => self.overwritten += 1,
         }
         self.total = self.total.max(self.deleted + self.overwritten);
         self.is_current = false;
@@ -153,13 +179,14 @@ impl LossIncident {
         finding.kind == self.kind().name && finding.subject == source
     }
 
-    /// Returns whether a record, perhaps from an earlier run of the agent, covers the same backups.
+    /// Returns whether a record from an earlier run of the agent is of this same loss: its window
+    /// has the backup that showed it. An earlier loss ended before that backup.
     pub(super) fn is_recorded_as(&self, source: &str, finding: &v1::Finding) -> bool {
-        let (Some(loss), Some(first)) = (&finding.loss, self.backups.first()) else { return false };
+        let Some(loss) = &finding.loss else { return false };
+        let end = if loss.end_point == 0 { loss.id } else { loss.end_point };
         self.is_alike(source, finding)
-            && loss.routine == self.is_routine
-            && loss.last_good_point < self.opened_in
-            && *first < loss.end_point.max(loss.last_good_point + 1)
+            && (loss.routine == self.is_routine || self.is_unconfirmed)
+            && (loss.last_good_point + 1..=end).contains(&self.opened_in)
     }
 
     /// Replaces each pruned backup with its nearest neighbors among the `stored` ones.
@@ -194,6 +221,7 @@ impl LossIncident {
         let (lost, items) = (deleted + overwritten, count(total, "item"));
         let action = match (deleted, overwritten) {
             (_, 0) => "deleted",
+            (0, _) if self.scope.has_only_blanks => "blanked",
             (0, _) => "overwritten",
             _ => "deleted or overwritten",
         };
@@ -216,6 +244,22 @@ impl LossIncident {
         }
     }
 
+    /// Returns the rule and the kinds of a loss of objects, to follow its summary.
+    fn evidence(&self) -> String {
+        let kinds = self.scope.areas.values().flatten().filter_map(|it| it.rsplit('/').next());
+        let kinds = Vec::from_iter(BTreeSet::from_iter(kinds));
+        let rule = self
+            .rule
+            .filter(|_| !self.is_routine)
+            .map(|it| format!("rule: {}, ", it.description()));
+        match kinds.is_empty() {
+            true => String::new(),
+            false => {
+                format!(" ({}kinds: {})", rule.unwrap_or_default(), first_of(&kinds, KINDS_MAX))
+            }
+        }
+    }
+
     fn mass_loss_message(&self, context: &FindingContext<'_>) -> String {
         let held = self.backups.iter().map(|it| BackupId::new(context.cluster, *it).to_string());
         let held: Vec<String> = held.collect();
@@ -225,9 +269,20 @@ impl LossIncident {
                 format!("the last good backup was pruned, and the nearest are {}", held.join(", "))
             }
         };
-        let summary = self.summary(context);
+        let summary = self.summary(context) + &self.evidence();
         match (self.is_undone, self.is_routine) {
-            (true, _) => format!("the items exist again after a loss: {summary}; {backups}"),
+            (true, _) if self.is_in_bytes => {
+                format!("the output has its size again after a loss: {summary}; {backups}")
+            }
+            (true, _) => {
+                format!("the items match the backup again after a loss: {summary}; {backups}")
+            }
+            _ if self.is_unconfirmed => {
+                format!("{summary}; this becomes a warning if it lasts for two minutes; {backups}")
+            }
+            _ if self.is_dismissed() => format!(
+                "{summary}; no running workload or requirement of one stayed lost; {backups}"
+            ),
             (_, true) => format!("{summary}; they were short-lived or temporary; {backups}"),
             _ if self.is_recreated => {
                 format!("{summary}; some were recreated with other content; {backups}")
@@ -265,10 +320,18 @@ pub(super) fn id_of(finding: &v1::Finding) -> u64 {
     finding.loss.as_ref().map_or(0, |loss| loss.id)
 }
 
-fn namespaces(names: &[&str]) -> String {
-    let (shown, rest) = names.split_at(names.len().min(NAMESPACES_MAX));
+fn first_of(names: &[&str], count_max: usize) -> String {
+    let (shown, rest) = names.split_at(names.len().min(count_max));
     let more = if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
-    format!("namespace{} {}{more}", if names.len() == 1 { "" } else { "s" }, shown.join(", "))
+    shown.join(", ") + &more
+}
+
+fn namespaces(names: &[&str]) -> String {
+    format!(
+        "namespace{} {}",
+        if names.len() == 1 { "" } else { "s" },
+        first_of(names, NAMESPACES_MAX)
+    )
 }
 
 /// The inputs of a finding besides its incidents.
@@ -295,8 +358,8 @@ pub(super) fn finding(context: &FindingContext<'_>, all: &[&LossIncident]) -> Op
         None => first.mass_loss_message(context),
         Some(SourcePart::Top(_)) => {
             let parts = match all.len() {
-                1 => "1 directory or namespace is now empty; it".to_owned(),
-                several => format!("{several} directories or namespaces are now empty; they"),
+                1 => "1 directory is now empty; it".to_owned(),
+                several => format!("{several} directories are now empty; they"),
             };
             format!("{parts} had {items}; {last}; see the agent's log for names")
         }
@@ -332,7 +395,13 @@ pub(super) fn finding(context: &FindingContext<'_>, all: &[&LossIncident]) -> Op
     }
     let Some(last_good) = last_good else { return Some(finding) };
     let arguments = first.restore_arguments(context, last_good);
+    let has_volumes =
+        first.scope.areas.values().any(|kinds| kinds.contains("core/PersistentVolumeClaim"));
     finding.remedy = match (first.is_undone, first.is_routine) {
+        (true, _) if has_volumes => {
+            "check the data in the volumes, which backups do not include. To release the backup now, run `strongroom finding clear`".to_owned()
+        }
+        _ if first.is_unconfirmed => format!("if this was not intended, run `strongroom restore {arguments}`"),
         (true, _) => {
             "no action is needed. To release the backup now, run `strongroom finding clear`"
                 .to_owned()
@@ -340,6 +409,10 @@ pub(super) fn finding(context: &FindingContext<'_>, all: &[&LossIncident]) -> Op
         (_, true) => {
             format!("no action is needed. To get them back, run `strongroom restore {arguments}`")
         }
+        _ if first.part.is_none() && first.is_recreated => format!(
+            "if this was not intended, run `strongroom restore {arguments}`. If it was, or if that restore \
+             changes nothing, run `strongroom finding clear`"
+        ),
         _ if first.part.is_none() => format!(
             "if this was not intended, run `strongroom restore {arguments}`. If it was, run \
              `strongroom finding clear`"

@@ -8,19 +8,19 @@ use bundle::Item;
 use serde::{Deserialize, Serialize};
 
 use super::ages::NameAges;
-use super::burst::Bursts;
+
 use super::content_counts::SourcePart;
 use super::emptied::{self, EmptiedParts, PartSize};
+use super::evidence::{self, LossRule};
 use super::incident::LossIncident;
 use super::rotation::{self, VariablePathParts};
-use super::threshold::GroupId;
+
 use super::threshold::{self, LostItem, ONSET_MILLIS};
 use super::transition::{ItemChange, SourceTransition, TerminatingPaths};
 
 /// A value that changed this often is expected to change again.
 const ROUTINE_CHANGES: u8 = 3;
-/// This many unrelated losses do not keep a restored mass loss from counting as undone.
-const ROUTINE_LOSSES: usize = 2;
+
 /// Limit on the recently changed items that are remembered, and on the lost items that need no further decision.
 const REMEMBERED_MAX: usize = 20_000;
 /// A file or stream must shrink by at least this much.
@@ -60,25 +60,30 @@ pub(super) struct SourceLedger {
     pub(super) incidents: Vec<LossIncident>,
     #[serde(default)]
     pub(super) emptied: EmptiedParts,
-    /// For each recent rotation of a value, the first item that had it and the time.
     #[serde(default)]
-    rotations: BTreeMap<u64, (u64, u64)>,
+    pub(super) ages: NameAges,
+    /// The hash of the settings that selected the objects of the last backup.
     #[serde(default)]
-    pub(super) bursts: Bursts,
-    #[serde(default)]
-    ages: NameAges,
+    selection: Option<u64>,
     /// The terminating items of the last backup.
     #[serde(skip)]
     pub(super) terminating: TerminatingPaths,
 }
 
 /// An item that a step deleted or overwrote.
-struct LossCandidate<'a> {
-    item: &'a Item,
-    damage: Damage,
+pub(super) struct LossCandidate<'a> {
+    pub(super) item: &'a Item,
+    pub(super) damage: Damage,
+    pub(super) is_routine: bool,
+    pub(super) rule: Option<LossRule>,
     is_truncated: bool,
-    values: Option<u64>,
     history: ItemHistory,
+}
+
+impl<'a> LossCandidate<'a> {
+    const fn new(item: &'a Item, damage: Damage, history: ItemHistory) -> Self {
+        Self { item, damage, is_routine: false, rule: None, is_truncated: false, history }
+    }
 }
 
 pub(super) fn series_of(step: &SourceTransition<'_>, item: &Item) -> u64 {
@@ -114,7 +119,7 @@ impl SourceLedger {
     /// Forgets the items, when the next backup cannot be compared with the earlier ones.
     pub(super) fn reset(&mut self) {
         let Self { mut incidents, emptied, .. } = std::mem::take(self);
-        incidents.iter_mut().for_each(|incident| incident.groups.clear());
+        incidents.iter_mut().for_each(LossIncident::stop_tracking);
         *self = Self { incidents, emptied, ..Self::default() };
     }
 
@@ -128,12 +133,17 @@ impl SourceLedger {
     /// Records a step, and opens, updates or ends incidents.
     pub(super) fn record(&mut self, step: &SourceTransition<'_>) {
         let mut routine = Vec::new();
+        let metadata = step.current.metadata.get(step.source).map_or(&[][..], Vec::as_slice);
+        let selection =
+            step.rules.objects.map(|it| step.hash([(it.selection)(metadata).as_bytes()]));
+        let is_reselected = std::mem::replace(&mut self.selection, selection)
+            .is_some_and(|old| Some(old) != selection);
         if step.diff.is_none() {
             self.emptied.census = Default::default();
         } else if step.config.skip_sources.iter().any(|it| it == step.source) {
             self.reset();
         } else {
-            routine = self.record_items(step);
+            routine = self.record_items(step, is_reselected);
         }
         self.ages.was_complete = step.is_complete();
         self.terminating.clone_from(&step.terminating);
@@ -147,14 +157,20 @@ impl SourceLedger {
     }
 
     /// Returns the parts of each item whose removal is routine, with the item's first backup.
-    fn record_items(&mut self, step: &SourceTransition<'_>) -> Vec<(SourcePart, u64)> {
+    /// With `is_reselected`, the settings have changed, so missing objects may only be excluded.
+    fn record_items(
+        &mut self,
+        step: &SourceTransition<'_>,
+        is_reselected: bool,
+    ) -> Vec<(SourcePart, u64)> {
         self.recent.retain(|_, history| step.is_recent(history.at_ms));
         self.lost.retain(|lost| match lost.is_routine {
+            _ if lost.awaited_by.is_some() => true,
             true => !lost.is_settled && step.at_ms.saturating_sub(lost.at_ms) <= ONSET_MILLIS,
-            false => step.is_recent(lost.at_ms) || lost.awaited_by.is_some(),
+            false => step.is_recent(lost.at_ms),
         });
         self.sizes.retain(|size| step.is_recent(size.at_ms));
-        self.rotations.retain(|_, (_, at_ms)| step.is_recent(*at_ms));
+
         let identity = step.kind.and_then(|kind| kind.identity).filter(|_| !step.is_reinstalled);
         let mut old = step.diff.iter().flat_map(|diff| &diff.old);
         // `source-dropped` and `source-other-cluster` cover these.
@@ -172,7 +188,7 @@ impl SourceLedger {
             self.record_size(step);
         }
         let changes = step.changes(&self.terminating);
-        self.bursts.record(step, &changes);
+
         let routine = self.ages.record(step, &changes);
         // Objects that do not count, such as Pods and Jobs, come and go all the time.
         let removed = changes.iter().filter_map(|it| Some((it.removed?, it.old.is_none())));
@@ -182,20 +198,28 @@ impl SourceLedger {
         });
         let routine_parts = removed.flat_map(|(item, _)| {
             let since = self.history(step.name(item)).since;
-            SourcePart::containing(step, item).map(move |part| (part, since))
+            SourcePart::containing(item).map(move |part| (part, since))
         });
         let routine_parts = routine_parts.collect();
         let mut loss_candidates = self.record_changes(step, &changes);
+        loss_candidates.retain(|it| !is_reselected || it.damage != Damage::Deleted);
+        for it in &mut loss_candidates {
+            it.is_routine = routine.contains(&step.name(it.item)) || step.is_temporary(it.item);
+        }
+        evidence::weigh(step, &mut loss_candidates);
+        // A successor with a similar name does not excuse evidence of harm.
+        let evidence: Vec<_> = loss_candidates.extract_if(.., |it| it.rule.is_some()).collect();
         self.discard_succeeded(step, &changes);
         self.discard_moves(step, &mut loss_candidates);
         self.discard_rotated(step, &mut loss_candidates, VariablePathParts::Last);
         self.discard_rotated(step, &mut loss_candidates, VariablePathParts::All);
+        loss_candidates.extend(evidence);
         self.check_restored();
         if !loss_candidates.is_empty() {
-            self.record_losses(step, loss_candidates, &routine);
+            self.record_losses(step, loss_candidates);
             self.detect(step);
+            self.check_restored();
         }
-        self.add_trailing_edits(step);
         self.limit_size();
         routine_parts
     }
@@ -204,45 +228,17 @@ impl SourceLedger {
         self.recent.get(&name).copied().unwrap_or_default()
     }
 
-    /// Returns the damage that content comparisons found, by index into the old items. Of the copies
-    /// of a rotated value, only the first counts.
-    fn sampled_damage(&mut self, step: &SourceTransition<'_>) -> HashMap<usize, Damage> {
-        let mut damage = HashMap::new();
-        for sample in step.samples {
-            let old = step.diff.zip(sample.represents.first()).map(|(diff, at)| &diff.old[*at]);
-            let Some(old) = old.filter(|old| old.key.source == step.source) else { continue };
-            let first = (step.name(old), step.at_ms);
-            let is_copy = sample.rotation.is_some_and(|id| {
-                self.rotations.entry(step.hash([&id[..]])).or_insert(first).0 != first.0
-            });
-            damage.extend(
-                sample.represents.iter().filter(|_| !is_copy).map(|at| (*at, sample.damage)),
-            );
-        }
-        damage
-    }
-
     /// Updates the item histories, forgets losses that were undone, and returns the step's possible losses.
     fn record_changes<'a>(
         &mut self,
         step: &SourceTransition<'a>,
         changes: &[ItemChange<'a>],
     ) -> Vec<LossCandidate<'a>> {
-        let sampled = self.sampled_damage(step);
-        let mut earlier: HashMap<(u64, u64), (u64, u64)> = HashMap::new();
-        for lost in &self.lost {
-            let ids = [lost.content].into_iter().chain(lost.values);
-            earlier.extend(ids.map(|id| ((lost.name, id), (lost.since, lost.last_good))));
-        }
-        // Only the middle one of the items that a sample represents was read.
-        let values: HashMap<usize, [u64; 2]> = (step.samples.iter())
-            .filter_map(|it| {
-                Some((
-                    *it.represents.get(it.represents.len() / 2)?,
-                    it.values?.map(|id| step.hash([&id[..]])),
-                ))
-            })
-            .collect();
+        let sampled =
+            step.samples.iter().flat_map(|it| it.represents.iter().map(|at| (*at, it.damage)));
+        let sampled: HashMap<usize, Damage> = sampled.collect();
+        let earlier = self.lost.iter().map(|it| ((it.name, it.content), (it.since, it.last_good)));
+        let earlier: HashMap<(u64, u64), (u64, u64)> = earlier.collect();
         let edit_of = |change: &ItemChange<'_>| {
             let (old, new) = change.old.zip(change.new).filter(|(old, _)| step.is_file(old))?;
             Some((step.content(old), step.content(new)))
@@ -253,32 +249,22 @@ impl SourceLedger {
         for (old, new) in recent_edits.chain(changes.iter().filter_map(edit_of)) {
             origins.entry(new).or_default().insert(old);
         }
-        // The restored items with their last good backup, and the created items with whether it is
-        // enough that they exist.
-        let (mut restored, mut created) = (HashMap::new(), HashMap::new());
+        // The restored items with their last good backup, and all written items with whether they are new.
+        let (mut restored, mut written) = (HashMap::new(), HashMap::new());
         let mut loss_candidates = Vec::new();
         for change in changes {
             let Some(new) = change.new else {
                 loss_candidates.extend(change.old.map(|item| {
                     let history = self.recent.remove(&step.name(item)).unwrap_or_default();
-                    LossCandidate {
-                        item,
-                        damage: Damage::Deleted,
-                        is_truncated: false,
-                        values: None,
-                        history,
-                    }
+                    LossCandidate::new(item, Damage::Deleted, history)
                 }));
                 continue;
             };
             let (name, content, edit) = (step.name(new), step.content(new), edit_of(change));
             let (history, comparison) = (self.history(name), (step.rules.comparison)(new));
             let (mut since, mut changes) = (history.since, history.changes);
-            let values = change.index.and_then(|index| values.get(&index)).copied();
-            let same_values = || earlier.get(&(name, values?[1]));
-            if let Some((earlier_since, last_good)) =
-                earlier.get(&(name, content)).or_else(same_values)
-            {
+            written.insert(name, change.old.is_none());
+            if let Some((earlier_since, last_good)) = earlier.get(&(name, content)) {
                 since = *earlier_since;
                 restored.insert(name, *last_good);
                 // An accident that was undone does not make the next one routine.
@@ -299,31 +285,27 @@ impl SourceLedger {
                 let is_document = matches!(comparison, Some(Comparison::Document(_)));
                 changes = changes.saturating_add(u8::from(found.is_some() || !is_document));
                 let damage = found
-                    .filter(|it| *it == Damage::Corrupted || history.changes < ROUTINE_CHANGES)
+                    .filter(|it| *it != Damage::Replaced || history.changes < ROUTINE_CHANGES)
                     .or((is_truncated || is_identical).then_some(Damage::Replaced));
                 if let Some(damage) = damage {
                     since = step.to;
-                    let values = values.map(|[old, _]| old);
                     loss_candidates.push(LossCandidate {
-                        item,
-                        damage,
                         is_truncated,
-                        values,
-                        history,
+                        ..LossCandidate::new(item, damage, history)
                     });
                 }
             } else {
                 since = step.to;
-                created.insert(name, matches!(comparison, Some(Comparison::Presence)));
             }
             let (modified, at_ms) = (step.to, step.at_ms);
             self.recent.insert(name, ItemHistory { since, modified, changes, at_ms, edit });
         }
-        self.lost.retain(|lost| restored.get(&lost.name).is_none_or(|good| lost.last_good < *good));
+        self.forget_restored(&restored);
         for lost in &mut self.lost {
-            if let Some(is_back) = created.get(&lost.name) {
+            let Some(is_created) = written.get(&lost.name) else { continue };
+            (lost.is_rewritten, lost.needs_comparison) = (true, step.rules.objects.is_some());
+            if *is_created {
                 (lost.damage, lost.series, lost.bytes) = (Damage::Replaced, None, 0);
-                lost.awaited_by.take_if(|_| *is_back);
             }
         }
         // A restore also removes what took the place of the restored items.
@@ -338,27 +320,30 @@ impl SourceLedger {
         loss_candidates
     }
 
-    /// Marks a mass loss as undone when the groups that reached a threshold are restored. A few
-    /// routine losses elsewhere do not prevent that.
-    fn check_restored(&mut self) {
-        for incident in self
-            .incidents
-            .iter_mut()
-            .filter(|it| !(it.is_undone || it.is_routine || it.groups.is_empty()))
-        {
+    /// Forgets the losses of the items that have their content of the given backup again.
+    pub(super) fn forget_restored(&mut self, restored: &HashMap<u64, u64>) {
+        self.lost.retain(|lost| restored.get(&lost.name).is_none_or(|good| lost.last_good < *good));
+    }
+
+    /// Marks a loss as undone once all of its items have their old content, and dismisses an
+    /// unconfirmed one that has no evidence left.
+    pub(super) fn check_restored(&mut self) {
+        for incident in self.incidents.iter_mut().filter(|it| !it.is_undone) {
             let missing: Vec<_> = self.lost.iter_mut().filter(|it| incident.awaits(it)).collect();
-            if !incident.is_overwrite
-                && !incident.is_recreated
-                && missing.iter().any(|it| it.damage == Damage::Replaced)
-            {
-                (incident.is_recreated, incident.is_current) = (true, false);
-            }
-            let is_part = |group: &GroupId| incident.groups.contains(group);
-            if missing.len() <= ROUTINE_LOSSES
-                && !missing.iter().any(|it| it.groups.iter().any(is_part))
-            {
+            if incident.is_unconfirmed && missing.iter().all(|it| it.rule.is_none()) {
                 missing.into_iter().for_each(|lost| lost.awaited_by = None);
-                incident.undo();
+                (incident.is_unconfirmed, incident.is_current) = (false, false);
+            } else if !incident.is_routine && (incident.is_tracked || !incident.groups.is_empty()) {
+                let is_recreated = |it: &&mut LostItem| it.is_rewritten && !it.needs_comparison;
+                if !incident.is_overwrite
+                    && !incident.is_recreated
+                    && missing.iter().any(is_recreated)
+                {
+                    (incident.is_recreated, incident.is_current) = (true, false);
+                }
+                if missing.is_empty() {
+                    incident.undo();
+                }
             }
         }
     }
@@ -457,15 +442,16 @@ impl SourceLedger {
         step.is_file(item) && siblings.any(|it| self.history(step.name(it)).since == step.to)
     }
 
-    /// Adds the step's losses. `routine` has the names of the items whose deletion is routine.
+    /// Adds the step's losses.
     fn record_losses(
         &mut self,
         step: &SourceTransition<'_>,
         loss_candidates: Vec<LossCandidate<'_>>,
-        routine: &HashSet<u64>,
     ) {
         let known: HashSet<(u64, u64)> = self.lost.iter().map(|it| (it.name, it.content)).collect();
-        for LossCandidate { item, mut damage, is_truncated, values, history } in loss_candidates {
+        for LossCandidate { item, mut damage, is_routine, rule, is_truncated, history } in
+            loss_candidates
+        {
             let (name, content) = (step.name(item), step.content(item));
             // A replay may start before the last recorded backup.
             if known.contains(&(name, content)) {
@@ -476,14 +462,13 @@ impl SourceLedger {
             }
             let is_deleted = damage == Damage::Deleted;
             let place = step.place(item);
-            let burst_start = self.bursts.backup_before(&place.area).filter(|_| !is_deleted);
+
             let has_lost_bytes = (is_truncated || damage != Damage::Replaced)
                 && step.is_file(item)
                 && !is_log(step, item);
             self.lost.push(LostItem {
                 name,
                 content,
-                values,
                 groups: step.groups(item),
                 damage,
                 since: history.since,
@@ -491,13 +476,15 @@ impl SourceLedger {
                 at_ms: step.at_ms,
                 is_settled: false,
                 bytes: if has_lost_bytes { item.size } else { 0 },
-                series: is_deleted.then(|| series_of(step, item)),
+                series: (is_deleted && rule.is_none()).then(|| series_of(step, item)),
                 awaited_by: None,
                 incident: 0,
                 place,
                 modified: history.modified,
-                is_routine: is_deleted && routine.contains(&name) || step.is_temporary(item),
-                burst_start,
+                is_routine: is_routine && (is_deleted || step.is_temporary(item)),
+                rule,
+                is_rewritten: false,
+                needs_comparison: false,
             });
         }
     }
@@ -552,7 +539,7 @@ impl SourceLedger {
             excess -= usize::from(is_dropped);
             if is_dropped && lost.awaited_by.is_some() {
                 let waiting = self.incidents.iter_mut().filter(|incident| incident.awaits(lost));
-                waiting.for_each(|incident| incident.groups.clear());
+                waiting.for_each(LossIncident::stop_tracking);
             }
             !is_dropped
         });

@@ -5,11 +5,11 @@ use bundle::{
     BlobId, BlobLocation, Completeness, FileTime, ItemKey, ItemKind, Manifest, ManifestForm,
     ManifestTotals, Piece, SourceStatus, Xattr,
 };
-use proto_types::{BundleId, Sequence};
+use proto_types::{BundleId, DekId, Sequence};
 
 use super::*;
 use crate::backup::loss::diff::{ItemDiff, SampleResult};
-use crate::backup::loss::transition::BackupTransition;
+use crate::backup::loss::transition::{BackupTransition, ItemHasher};
 use crate::config::LossDetectionConfig;
 
 const DAY: u64 = 86_400_000;
@@ -48,7 +48,15 @@ fn manifest(sequence: u64, kind: &SourceKind, content: &Content) -> Manifest {
             content: vec![Piece::Blob {
                 id: BlobId::from_bytes(*blake3::hash(text.as_bytes()).as_bytes()),
                 plain_len: 1,
-                location: BlobLocation::Key,
+                location: match path.ends_with("/key") {
+                    true => BlobLocation::Key,
+                    false => BlobLocation::Config {
+                        bundle: BundleId::ZERO,
+                        dek: DekId::from_bytes(Default::default()),
+                        offset: 0,
+                        sealed_len: 0,
+                    },
+                },
             }],
         };
     Manifest {
@@ -88,11 +96,19 @@ impl LedgerHarness {
 
     fn record(&mut self, diff: Option<&ItemDiff>, samples: &[SampleResult]) {
         let (config, current, to) = (&self.config, &self.last, self.last.sequence.get());
-        let (hash_key, from, at_ms) = ([0; 32], to - 1, self.now);
+        let (hasher, from, at_ms) = (ItemHasher([0; 32]), to - 1, self.now);
+        // Objects named `required` and `running` are what a review of the workloads would find.
+        let suspect = |old: &Item| match old.key.path.rsplit(|byte| *byte == b'/').next()? {
+            b"required" => Some((old.key.clone(), LossRule::Required)),
+            b"running" => Some((old.key.clone(), LossRule::Workload)),
+            _ => None,
+        };
+        let suspects = &diff.iter().flat_map(|it| &it.old).filter_map(suspect).collect();
         let step = BackupTransition {
             watched: if self.kind.name == "kubernetes" { &["s"] } else { &[] },
             config,
-            hash_key,
+            hasher,
+            suspects,
             from,
             to,
             at_ms,
@@ -122,7 +138,7 @@ impl LedgerHarness {
     }
 
     /// Content that starts with `noise` counts as corrupted, with `other` as replaced, and with
-    /// `token` as a copy of one rotated value.
+    /// `blank` as blanked.
     fn write(&mut self, paths: &[String], text: &str) -> &mut Self {
         self.content.extend(paths.iter().map(|path| (path.clone(), format!("{text} {path}"))));
         self
@@ -134,13 +150,13 @@ impl LedgerHarness {
         let diff = ItemDiff::between(self.last.items.iter(), &current.items);
         let compare = |(index, old): (usize, &Item)| {
             let text = self.content.get(str::from_utf8(&old.key.path).unwrap())?;
-            let (damage, rotation) = match text.split(' ').next()? {
-                "noise" => (Damage::Corrupted, None),
-                "other" => (Damage::Replaced, None),
-                "token" => (Damage::Replaced, Some([0; 32])),
+            let damage = match text.split(' ').next()? {
+                "noise" => Damage::Corrupted,
+                "other" => Damage::Replaced,
+                "blank" => Damage::Blanked,
                 _ => return None,
             };
-            Some(SampleResult { represents: vec![index], damage, rotation, values: None })
+            Some(SampleResult { represents: vec![index], damage })
         };
         let sampled = diff.samples("s", &self.kind.loss, &current);
         let is_sampled = |old: &Item| sampled.iter().any(|it| it.old.key == old.key);
@@ -205,14 +221,10 @@ fn earlier_ordinary_loss_does_not_move_the_held_backup() {
     source.write(&files(1..9), "edited").backup();
     assert_eq!(source.write(&files(1..20), "noise").backup(), [(true, vec![3])]);
 
-    // A single deletion a day earlier, or a new password just before.
+    // A single deletion a day earlier.
     let secrets = numbered("core/Secret/shop/s%", 0..7);
     let mut source = LedgerHarness::new("kubernetes", &secrets);
     source.delete(&secrets[..1]).backup();
-    assert_eq!(source.delete(&secrets).backup(), [(false, vec![2])]);
-    let mut source = cluster();
-    source.interval = 1000;
-    source.write(&numbered("core/Secret/bank/s%", 0..1), "other").backup();
     assert_eq!(source.delete(&secrets).backup(), [(false, vec![2])]);
 }
 
@@ -293,12 +305,17 @@ fn cluster() -> LedgerHarness {
 }
 
 #[test]
-fn loss_of_a_namespace_or_kind_is_found() {
+fn loss_of_a_kind_counts_only_across_namespaces() {
     let shop = numbered("core/Secret/shop/s%", 0..6);
     let secrets = [shop.clone(), numbered("core/Secret/bank/s%", 0..6)].concat();
-    assert_eq!(cluster().delete(&shop).backup(), [(false, vec![1])]);
-    assert_eq!(cluster().write(&secrets, "other").backup(), [(true, vec![1])]);
-    assert_eq!(cluster().delete(&numbered("apps/Deployment/other/d%", 0..10)).backup(), []);
+    assert_eq!(cluster().delete(&shop).backup(), []);
+    assert_eq!(cluster().write(&secrets, "other").backup(), []);
+    let mut source = LedgerHarness { interval: 2000, ..cluster() };
+    assert_eq!(source.delete(&shop).backup(), []);
+    assert_eq!(source.delete(&secrets[..8]).backup(), [(false, vec![1])]);
+    assert_eq!(source.delete(&secrets).backup(), [(false, vec![1])]);
+    let incident = &source.ledger.incidents[0];
+    assert_eq!((incident.rule, incident.deleted), (Some(LossRule::Kind), 12));
 }
 
 #[test]
@@ -382,51 +399,6 @@ fn loss_of_objects_with_finalizers_adds_up() {
 }
 
 #[test]
-fn loss_of_dependents_holds_the_backup_before_their_owner_terminated() {
-    let (mut source, owner) = (cluster(), numbered("apps/Deployment/other/d%", 0..1));
-    source.interval = 1000;
-    assert_eq!(source.write(&owner, "terminating").backup(), []);
-    let dependents = numbered("core/Secret/bank/s%", 0..6);
-    assert_eq!(source.delete(&dependents).backup(), [(false, vec![1])]);
-}
-
-#[test]
-fn loss_in_a_burst_of_backups_holds_the_backup_before_the_burst() {
-    let (secrets, apps) = (
-        numbered("core/Secret/shop/s%", 0..6),
-        numbered("core/ConfigMap/shop/c%-5f7h9k2m4t", 0..2),
-    );
-    let with_interval = |interval| LedgerHarness { interval, ..cluster() };
-
-    // A bad apply that reaches the Secrets last.
-    for (interval, held) in [(4000, vec![1]), (60_000, vec![3])] {
-        let mut source = with_interval(interval);
-        assert_eq!(source.write(&apps[..1], "edited").backup(), []);
-        source.restart();
-        assert_eq!(source.write(&apps, "edited again").backup(), []);
-        assert_eq!(source.write(&secrets, "other").backup(), [(true, held)]);
-        source.write(&apps, "edited last").backup();
-        assert_eq!(source.ledger.incidents[0].end, if interval == 4000 { 5 } else { 4 });
-    }
-    // A deletion begins with the first deleted object of any kind, but not with an edit.
-    let mut source = with_interval(4000);
-    source.write(&apps[..1], "edited").backup();
-    source.delete(&apps[1..]).backup();
-    assert_eq!(source.delete(&secrets).backup(), [(false, vec![2])]);
-
-    // The held backups have the last good version of every lost object.
-    let mut source = with_interval(4000);
-    source.write(&apps, "edited").backup();
-    source.write(&secrets[..1], "edited").backup();
-    assert_eq!(source.write(&secrets, "other").backup(), [(true, vec![3])]);
-
-    // In a cluster that changes all the time, a burst reaches back five minutes.
-    let mut source = with_interval(20_000);
-    (0..40).for_each(|edit| _ = source.write(&apps, &format!("edit {edit}")).backup());
-    assert_eq!(source.write(&secrets, "other").backup(), [(true, vec![26])]);
-}
-
-#[test]
 fn loss_in_frequently_edited_files_shows_in_size_or_sameness() {
     let (long, all) = ("a long line of text ".repeat(200), files(0..20));
     for is_truncation in [true, false] {
@@ -485,17 +457,9 @@ fn rotation_in_separate_backups_is_not_a_loss() {
     let mut source = LedgerHarness::new("kubernetes", &[]);
     source.interval = DAY / 2;
     (0..7).for_each(|day| _ = source.write(&series(day..day + 1), "new").backup());
+    source.wait_days(7);
     let found: Vec<_> = (0..7).map(|day| source.delete(&series(day..day + 1)).backup()).collect();
     assert_eq!(found[6], [(false, vec![8])]);
-}
-
-#[test]
-fn rotation_of_a_copied_token_is_not_a_loss() {
-    let copies = numbered("core/Secret/team%/registry", 0..8);
-    let mut source = LedgerHarness::new("kubernetes", &copies);
-    assert_eq!(source.write(&copies[..3], "token").backup(), []);
-    assert_eq!(source.write(&copies[3..], "token").backup(), []);
-    assert_eq!(source.write(&copies, "other").backup().len(), 1);
 }
 
 /// Returns a cluster with two old namespaces, which is backed up every ten minutes.
@@ -530,16 +494,16 @@ impl LedgerHarness {
 #[test]
 fn deletion_is_routine_only_if_the_name_is_young_or_temporary() {
     let mut source = busy_cluster();
-    for (name, days, is_routine) in [("ci", 0, true), ("preview-a", 3, true), ("team", 1, false)] {
+    for (name, days, is_routine) in [("ci", 6, true), ("preview-a", 9, true), ("team", 7, false)] {
         source.write(&namespace(name), "new").backup();
         source.wait_days(days).restart();
         assert_eq!(source.lose(&namespace(name)), [is_routine], "{name}");
     }
-    // Age counts from a name's first appearance, and the first backup's names are old.
-    for name in ["shop", "shop", "ci"] {
+    // The first backup's names are old, and an old name stays old when it returns.
+    for (name, is_routine) in [("shop", false), ("shop", false), ("team", false), ("ci", true)] {
         let text = format!("made at {}", source.now);
         source.write(&namespace(name), &text).backup();
-        assert_eq!(source.lose(&namespace(name)), [false], "{name}");
+        assert_eq!(source.lose(&namespace(name)), [is_routine], "{name}");
     }
     assert!(source.ledger.emptied.incidents.is_empty());
 }
@@ -549,19 +513,19 @@ fn routine_deletions_neither_empty_a_source_nor_hide_a_loss() {
     let mut source = busy_cluster();
     let run = numbered("core/Secret/bank/run-%x", 0..200);
     source.write(&run, "new").backup();
-    assert_eq!(source.lose(&run), [true]);
+    assert_eq!(source.lose(&run), [false; 0]);
     assert_eq!(source.ledger.emptied.incidents, []);
 
     source.write(&namespace("ci"), "new").backup();
     assert_eq!(source.lose(&[namespace("ci"), namespace("shop")].concat()), [false, true]);
-    assert!(source.ledger.incidents[1].scope.areas.keys().eq(["shop"]));
+    assert!(source.ledger.incidents[0].scope.areas.keys().eq(["shop"]));
 }
 
 #[test]
 fn deletion_right_after_another_is_its_own_loss() {
     let mut source = LedgerHarness { interval: 2000, ..busy_cluster() };
-    assert_eq!(source.lose(&namespace("shop")[1..6]), [false]);
-    assert_eq!(source.lose(&namespace("shop")), [false; 0]);
+    assert_eq!(source.lose(&namespace("shop")[1..6]), [false; 0]);
+    assert_eq!(source.lose(&namespace("shop")), [false]);
     assert_eq!(source.lose(&namespace("bank")), [false]);
     assert_eq!(source.backup(), [(false, vec![1]), (false, vec![3])]);
 
@@ -580,21 +544,110 @@ fn deliberate_deletion_days_earlier_is_not_part_of_a_loss() {
 }
 
 #[test]
-fn passwords_rotated_one_by_one_or_relabeled_hide_and_raise_nothing() {
-    let (mut source, secrets) = (busy_cluster(), &namespace("shop")[1..]);
-    for secret in secrets.chunks(1) {
-        assert_eq!(source.wait_days(1).write(secret, "other").backup(), []);
-        assert_eq!(source.write(secrets, &format!("relabeled {secret:?}")).backup(), []);
+fn numbered_namespace_is_not_rotated_away() {
+    let mut source = busy_cluster();
+    source.write(&namespace("tenant-1041"), "new").backup();
+    source.wait_days(30).write(&namespace("tenant-1044"), "new").backup();
+    assert_eq!(source.wait_days(3).lose(&namespace("tenant-1041")), [false]);
+    assert_eq!(source.ledger.incidents[0].deleted, 7);
+}
+
+impl LedgerHarness {
+    /// Decides the unconfirmed incidents two minutes later, with these objects still missing.
+    fn confirm(&mut self, harmful: &[String]) -> &LossIncident {
+        let names =
+            harmful.iter().map(|path| ItemHasher([0; 32]).hash([path.as_bytes()])).collect();
+        self.ledger.confirm(self.now + evidence::CONFIRM_MILLIS, &names);
+        self.ledger.incidents.last().unwrap()
     }
-    assert_eq!(source.wait_days(1).write(secrets, "other value").backup().len(), 1);
+}
+
+/// Returns a busy cluster with more old objects, which is backed up every 40 seconds.
+fn cluster_with<const N: usize>(paths: [&str; N]) -> (LedgerHarness, [String; N]) {
+    let paths = paths.map(str::to_owned);
+    let all = [&Vec::from_iter(busy_cluster().content.into_keys())[..], &paths].concat();
+    (LedgerHarness { interval: 40_000, ..LedgerHarness::new("kubernetes", &all) }, paths)
+}
+
+#[test]
+fn slow_prune_is_one_loss_that_ends_two_minutes_after_its_evidence() {
+    let (mut source, paths) = cluster_with([
+        "core/Service/shop/web",
+        "apps/Deployment/shop/running",
+        "core/Secret/shop/web",
+        "core/Secret/bank/required",
+    ]);
+    assert_eq!(source.lose(&paths[..1]), [false; 0]);
+    assert_eq!(source.lose(&paths[..2]), [true]);
+    assert_eq!(source.lose(&paths), [false; 0]);
+    // The other namespace's Secret is no longer required.
+    let incident = source.confirm(&paths[1..2]).clone();
+    assert_eq!((incident.is_routine, incident.rule), (false, Some(LossRule::Workload)));
+    assert_eq!((incident.deleted, incident.backups.first(), incident.end), (3, Some(&1), 4));
+    assert!(incident.scope.areas.keys().eq(["shop"]));
+
+    source.now += evidence::CONFIRM_MILLIS;
+    assert_eq!(source.lose(&namespace("shop")[1..2]), [false; 0]);
+    assert_eq!(source.ledger.incidents, [incident]);
+}
+
+#[test]
+fn evidence_that_joins_a_waiting_loss_brings_its_own_beginning() {
+    let (mut source, paths) = cluster_with([
+        "core/Service/shop/web",
+        "core/Secret/bank/required",
+        "apps/Deployment/shop/running",
+    ]);
+    let found: Vec<_> = (1..=3).map(|count| source.lose(&paths[..count])).collect();
+    assert_eq!(found, [vec![], vec![true], vec![]]);
+    let incident = source.confirm(&paths[1..]);
+    assert_eq!((incident.deleted, incident.backups.first()), (3, Some(&1)));
+}
+
+#[test]
+fn namespace_that_is_recreated_and_deleted_at_once_is_two_losses() {
+    let (mut source, []) = cluster_with([]);
+    assert_eq!(source.lose(&namespace("shop")), [false]);
+    source.write(&namespace("shop"), "generated").backup();
+    assert_eq!(source.lose(&namespace("shop")), [false]);
+}
+
+#[test]
+fn required_object_that_is_recreated_in_time_stays_routine() {
+    for (text, is_identical) in [("was", true), ("generated", false)] {
+        let (mut source, paths) = cluster_with(["core/Secret/shop/required"]);
+        assert_eq!(source.lose(&paths), [true]);
+        source.write(&paths, text).backup();
+        assert_eq!(source.ledger.incidents[0].is_dismissed(), is_identical);
+        assert!(source.confirm(&[]).is_dismissed());
+        assert_eq!(source.ledger.confirmation_due_ms(), None);
+    }
+}
+
+#[test]
+fn blanks_in_several_namespaces_are_one_loss_without_the_rotations() {
+    let (mut source, paths) = cluster_with([
+        "core/Secret/bank/extra",
+        "core/Secret/shop/required",
+        "core/Secret/shop/key",
+    ]);
+    source.write(&paths[..1], "blank").write(&namespace("shop")[1..], "other");
+    assert_eq!(source.write(&paths[2..], "other").backup(), []);
+    assert_eq!(source.write(&paths[1..2], "blank").backup(), [(true, vec![1])]);
+    let incident = source.confirm(&paths[1..2]);
+    assert_eq!((incident.overwritten, incident.rule), (2, Some(LossRule::Required)));
+
+    source.wait_days(1);
+    assert_eq!(source.lose(&paths[2..]), [false]);
+    assert_eq!(source.ledger.incidents[1].rule, Some(LossRule::Key));
 }
 
 #[test]
 fn overwrite_ends_when_it_is_restored_after_a_hotfix() {
-    let mut source = LedgerHarness { interval: 8000, ..busy_cluster() };
-    let (original, secrets) = (source.content.clone(), &namespace("shop")[1..]);
-    source.write(secrets, "other").backup();
-    source.write(&secrets[..1], "other hotfix").backup();
+    let mut source = LedgerHarness { interval: 8000, ..LedgerHarness::files() };
+    let original = source.content.clone();
+    source.write(&files(0..20), "other").backup();
+    source.write(&files(0..1), "other hotfix").backup();
     source.content = original;
     source.backup();
     assert_eq!(Vec::from_iter(source.ledger.incidents.iter().map(|it| it.is_undone)), [true]);
@@ -605,6 +658,30 @@ fn deletion_stays_open_if_its_items_are_recreated_with_other_values() {
     let mut source = busy_cluster();
     assert_eq!(source.lose(&namespace("shop")), [false]);
     source.write(&namespace("shop"), "generated").backup();
+    // A comparison of their contents finds no match.
+    source.ledger.lost.iter_mut().for_each(|lost| lost.needs_comparison = false);
+    source.ledger.check_restored();
     let incident = &source.ledger.incidents[0];
     assert!(incident.is_recreated && !incident.is_undone, "{incident:?}");
+}
+
+#[test]
+fn slow_loss_does_not_take_the_record_of_one_that_it_surrounds() {
+    let mut source = LedgerHarness::new("directory", &numbered("file-%.txt", 0..100));
+    source.delete(&files(0..20)).backup();
+    let before = source.content.clone();
+    assert_eq!(source.delete(&files(20..60)).backup(), [(false, vec![2])]);
+    let loss = proto::v1::Loss { id: 3, last_good_point: 2, end_point: 3, ..Default::default() };
+    let kind = "source-mass-deletion".to_owned();
+    let record = proto::v1::Finding {
+        kind,
+        subject: "s".to_owned(),
+        loss: Some(loss),
+        ..Default::default()
+    };
+    assert!(source.ledger.incidents[0].is_recorded_as("s", &record));
+    source.content = before;
+    source.backup();
+    assert_eq!(source.delete(&files(20..35)).backup()[1], (false, vec![1]));
+    assert!(!source.ledger.incidents[1].is_recorded_as("s", &record));
 }

@@ -5,16 +5,18 @@
 //! are repeated on the stored backups.
 
 mod ages;
-mod burst;
+
 mod content_counts;
 mod detection;
 mod diff;
 mod emptied;
+mod evidence;
 mod incident;
 mod ledger;
 mod legacy;
 mod reader;
 mod report;
+mod review;
 mod rotation;
 mod threshold;
 mod transition;
@@ -35,6 +37,7 @@ use proto::env::Env;
 use proto::{ApiError, v1};
 use proto_types::Code;
 use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
 
 use super::BackupError;
 use super::findings_client::FindingsClient;
@@ -43,7 +46,8 @@ use crate::config::Config;
 use diff::{Sample, SampleResult};
 use ledger::SourceLedger;
 use reader::{BackupReader, list_backups};
-use transition::{BackupTransition, SourceTransition};
+use review::RequirementCache;
+use transition::{BackupTransition, ItemHasher, SourceTransition};
 
 pub(super) use diff::ItemDiff;
 
@@ -78,6 +82,9 @@ struct LossLedger {
     /// Whether that installation was of a release that did not detect mass loss.
     #[serde(default)]
     is_upgrade: bool,
+    /// The highest ID that a loss has had.
+    #[serde(default)]
+    last_id: u64,
     sources: BTreeMap<String, SourceLedger>,
 }
 
@@ -122,6 +129,11 @@ pub(super) struct LossDetector {
     refreshed_millis: Option<u64>,
     /// See [`BackupTransition::checked_ms`].
     checked_ms: u64,
+    /// The newest backup's commit time, and the elapsed milliseconds at which this process saw it.
+    newest_seen: (u64, u64),
+    requirements: RequirementCache,
+    /// Notified when a loss is waiting for confirmation.
+    pub(super) has_suspects: Arc<Notify>,
 }
 
 impl LossDetector {
@@ -147,7 +159,23 @@ impl LossDetector {
             is_primed: false,
             refreshed_millis: None,
             checked_ms: 0,
+            newest_seen: (0, 0),
+            requirements: RequirementCache::default(),
+            has_suspects: Arc::default(),
         }
+    }
+
+    /// Returns the time until the next unconfirmed loss is to be decided, if there is one.
+    pub(super) fn confirmation_delay(&self, env: &Env) -> Option<Duration> {
+        let due_ms =
+            self.ledger.sources.values().filter_map(SourceLedger::confirmation_due_ms).min()?;
+        Some(Duration::from_millis(due_ms.saturating_sub(self.now_ms(env))))
+    }
+
+    /// Estimates the coordinators' time without relying on this host's date.
+    fn now_ms(&self, env: &Env) -> u64 {
+        let (committed_ms, elapsed) = self.newest_seen;
+        committed_ms + env.clock.elapsed_millis().saturating_sub(elapsed)
     }
 
     fn is_at(&self, head: &BackupHead) -> bool {
@@ -181,6 +209,13 @@ fn skip_unreadable<T>(result: Result<T, BackupError>) -> Result<Option<T>, Backu
         }
         result => result.map(Some),
     }
+}
+
+async fn with_timeout(
+    check: impl Future<Output = Result<(), BackupError>>,
+) -> Result<(), BackupError> {
+    let timed_out = |_| Err(ApiError::new(Code::DeadlineExceeded, "timed out").into());
+    tokio::time::timeout(CHECK_TIMEOUT, check).await.unwrap_or_else(timed_out)
 }
 
 /// Chooses the backups to replay from a list that is sorted newest first. Those that are `held` are
@@ -222,17 +257,30 @@ pub(super) struct LossCheck<'a> {
 impl LossCheck<'_> {
     /// Records the newest backup and reports any loss. A failure is retried with the next backup.
     pub(super) async fn run(&mut self, newest: &v1::Point, change: Option<CommittedChange>) {
-        let check = Box::pin(self.update_ledger(newest, change));
-        let timed_out = |_| Err(ApiError::new(Code::DeadlineExceeded, "timed out").into());
-        let updated = tokio::time::timeout(CHECK_TIMEOUT, check).await.unwrap_or_else(timed_out);
-        if let Err(error) = updated {
+        if self.loss.newest_seen.0 != newest.committed_ms {
+            self.loss.newest_seen = (newest.committed_ms, self.env.clock.elapsed_millis());
+        }
+        if let Err(error) = with_timeout(Box::pin(self.update_ledger(newest, change))).await {
             tracing::warn!(%error, "cannot check for lost data; retrying with the next backup");
         }
-        self.save_ledger().await;
-        if let Err(error) = Box::pin(self.report_incidents()).await {
-            tracing::warn!(%error, "cannot report lost data; retrying with the next backup");
+        self.review().await;
+        if self.loss.confirmation_delay(self.env).is_some() {
+            self.loss.has_suspects.notify_one();
+        }
+    }
+
+    /// Decides the losses that are waiting, and reports all changes. Returns whether the report succeeded.
+    pub(super) async fn review(&mut self) -> bool {
+        if let Err(error) = with_timeout(Box::pin(self.review_objects())).await {
+            tracing::warn!(%error, "cannot check the lost objects; retrying later");
         }
         self.save_ledger().await;
+        let reported = Box::pin(self.report_incidents()).await;
+        if let Err(error) = &reported {
+            tracing::warn!(%error, "cannot report lost data; retrying later");
+        }
+        self.save_ledger().await;
+        reported.is_ok()
     }
 
     async fn update_ledger(
@@ -341,6 +389,10 @@ impl LossCheck<'_> {
         self.previous.map(|previous| &previous.keyring).ok_or(EncryptError::Lost)
     }
 
+    fn hasher(&self) -> Result<ItemHasher, EncryptError> {
+        Ok(ItemHasher(*self.keyring()?.blob_id(b"strongroom loss detection").as_bytes()))
+    }
+
     /// Compares the content of changed items, and then updates the ledger in one uninterruptible
     /// step. Without `change`, the backup starts a series of comparisons.
     async fn record(
@@ -353,7 +405,7 @@ impl LossCheck<'_> {
             (self.config, self.keyring()?, BackupHead::from_wire(backup)?);
         let kinds: SourceKinds<'_> =
             config.sources.iter().map(|it| (it.name.as_str(), it.kind)).collect();
-        let mut results = Vec::new();
+        let (mut results, mut suspects) = (Vec::new(), BTreeMap::new());
         if let Some(CommittedChange { before, diff }) = &change {
             let mut samples = Vec::new();
             for (source, kind) in &kinds {
@@ -373,6 +425,7 @@ impl LossCheck<'_> {
                     batch.iter().map(|it| compare_sample(&readers, it)).collect();
                 results.extend(try_join_all(comparisons).await?.into_iter().flatten());
             }
+            suspects = self.find_suspects(&readers, (diff, &results), current).await?;
         }
         let from = change
             .as_ref()
@@ -381,7 +434,7 @@ impl LossCheck<'_> {
         let watched: Vec<&str> = watched.map(|it| it.name.as_str()).collect();
         let step = BackupTransition {
             config: &config.loss_detection,
-            hash_key: *keyring.blob_id(b"strongroom loss detection").as_bytes(),
+            hasher: self.hasher()?,
             from,
             to: backup.sequence,
             at_ms: backup.committed_ms,
@@ -389,6 +442,7 @@ impl LossCheck<'_> {
             checked_ms: self.loss.checked_ms,
             diff: change.as_ref().map(|change| &change.diff),
             samples: &results,
+            suspects: &suspects,
             current,
             watched: &watched,
             is_reinstalled: self.loss.is_mirrored && self.loss.ledger.may_be_inherited(from),

@@ -39,6 +39,12 @@ impl SourceLedger {
 
     /// Closes the incidents whose findings a user has cleared, which accepts the current content.
     pub(super) fn close_cleared(&mut self, source: &str, open: &[v1::Finding]) -> bool {
+        // The coordinators merge routine records, and a confirmed loss needs one of its own.
+        for incident in self.incidents.iter_mut().filter(|it| it.is_unconfirmed && it.is_raised) {
+            let record = incident.find(source, open).and_then(|it| it.loss.as_ref());
+            incident.is_raised = record.is_some_and(|loss| loss.merged.is_empty());
+            incident.id *= u64::from(incident.is_raised);
+        }
         let closed = self.close(|it| it.is_raised && it.find(source, open).is_none());
         if closed.iter().any(|it| it.part.is_none() && !it.is_routine && !it.is_undone) {
             self.accept();
@@ -49,7 +55,7 @@ impl SourceLedger {
     /// Drops the reported incidents that can no longer change. The coordinators end their records.
     pub(super) fn drop_finished(&mut self, now_ms: u64) -> bool {
         let is_finished = |it: &LossIncident| match it.is_routine {
-            true => !it.is_active(now_ms),
+            true => !it.is_unconfirmed && !it.is_active(now_ms),
             false => it.is_over() || it.is_undone && it.id != 0,
         };
         !self.close(|it| it.is_current && is_finished(it)).is_empty()
@@ -57,7 +63,7 @@ impl SourceLedger {
 }
 
 impl LossDetector {
-    fn incidents(&mut self) -> impl Iterator<Item = (&str, &mut LossIncident)> {
+    pub(super) fn incidents(&mut self) -> impl Iterator<Item = (&str, &mut LossIncident)> {
         self.ledger.sources.iter_mut().flat_map(|(source, ledger)| {
             let all = ledger.incidents.iter_mut().chain(&mut ledger.emptied.incidents);
             all.map(move |incident| (source.as_str(), incident))
@@ -78,8 +84,14 @@ impl LossDetector {
             |it: &LossIncident| it.at_ms == at_ms && (!is_upgrade || it.part.is_some());
         for (source, incident) in self.incidents().filter(|(_, it)| was_reported(it)) {
             (incident.is_raised, incident.is_current) = (true, !incident.is_undone);
-            incident.id =
-                open.iter().find(|it| incident.is_recorded_as(source, it)).map_or(0, id_of);
+            let record = open.iter().find(|it| incident.is_recorded_as(source, it));
+            incident.id = record.map_or(0, id_of);
+            // Its record shows whether the loss was confirmed. Without one, it was cleared.
+            if incident.is_unconfirmed
+                && record.and_then(|it| it.loss.as_ref()).is_none_or(|it| !it.routine)
+            {
+                (incident.is_unconfirmed, incident.is_routine) = (false, false);
+            }
             let held = incident.find(source, open).map(|finding| &finding.held_points);
             if let Some(held) = held.filter(|held| !held.is_empty()) {
                 incident.backups = held.iter().copied().collect();
@@ -92,14 +104,20 @@ impl LossDetector {
     /// not used again after its record has ended.
     fn assign_ids(&mut self, open: &[v1::Finding]) {
         let taken: BTreeSet<u64> = self.incidents().map(|(_, it)| it.id).collect();
-        let mut last = open.iter().map(id_of).chain(taken.last().copied()).max().unwrap_or(0);
+        let mut last =
+            open.iter().map(id_of).chain(taken.last().copied()).fold(self.ledger.last_id, u64::max);
         let mut together = BTreeMap::new();
         let is_new = |it: &LossIncident| !it.is_raised && it.id == 0 && it.held().count() > 0;
         for (source, incident) in self.incidents().filter(|(_, it)| is_new(it)) {
             // The agent may have stopped between a report and saving the ledger.
-            let mut records = open.iter().filter(|it| !taken.contains(&id_of(it)));
+            let is_own = |it: &&v1::Finding| {
+                it.loss
+                    .as_ref()
+                    .is_some_and(|loss| loss.merged.is_empty() && !taken.contains(&loss.id))
+            };
+            let mut records = open.iter().filter(is_own);
             let recorded = records.find(|it| incident.is_recorded_as(source, it)).map(id_of);
-            let key = (source, incident.kind().name, incident.opened_in, incident.is_routine);
+            let key = (source, incident.kind().name, incident.key(), incident.is_routine);
             incident.id = *together.entry(key).or_insert_with(|| {
                 recorded.unwrap_or_else(|| {
                     last = incident.opened_in.max(last + 1);
@@ -107,6 +125,7 @@ impl LossDetector {
                 })
             });
         }
+        self.ledger.last_id = last;
     }
 }
 
@@ -170,7 +189,9 @@ impl LossCheck<'_> {
         self.findings.send(raise, clear).await?;
         for ledger in self.loss.ledger.sources.values_mut() {
             ledger.emptied.incidents.retain(|incident| !incident.is_over());
-            ledger.incidents.retain(|incident| incident.id != 0 || !incident.is_routine);
+            ledger.incidents.retain(|incident| {
+                incident.id != 0 || !incident.is_routine || incident.is_unconfirmed
+            });
         }
         for (_, incident) in self.loss.incidents() {
             (incident.is_raised, incident.is_current) = (true, true);

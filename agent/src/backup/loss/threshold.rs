@@ -5,11 +5,12 @@ use backup::source::loss::{Damage, GroupScope};
 use backup::source::loss_scope::ItemPlace;
 use serde::{Deserialize, Serialize};
 
+use super::evidence::LossRule;
 use crate::config::LossDetectionConfig;
 
 /// Percentage points added to the threshold for replaced values, broad groups and streams.
 const MOST_MARGIN: u64 = 20;
-/// Percentage points added to the threshold for narrow groups.
+/// Percentage points added to the threshold for folders.
 const NEARLY_ALL_MARGIN: u64 = 50;
 /// Losses within this time before a mass loss are treated as its beginning.
 pub(super) const ONSET_MILLIS: u64 = 3_600_000;
@@ -24,9 +25,7 @@ pub(super) type GroupId = (GroupScope, u64);
 pub(super) struct LostItem {
     pub(super) name: u64,
     pub(super) content: u64,
-    /// The hash of an overwritten document's values. A restore may not reproduce its metadata.
-    #[serde(default)]
-    pub(super) values: Option<u64>,
+
     pub(super) groups: Vec<GroupId>,
     pub(super) damage: Damage,
     /// The first and the last backup that contain it.
@@ -44,7 +43,7 @@ pub(super) struct LostItem {
     /// While an incident waits for the item to be restored, whether that incident is an overwrite.
     #[serde(default)]
     pub(super) awaited_by: Option<bool>,
-    /// The backup in which that incident was opened.
+    /// The [key](super::incident::LossIncident::key) of that incident.
     #[serde(default)]
     pub(super) incident: u64,
     #[serde(default)]
@@ -55,9 +54,15 @@ pub(super) struct LostItem {
     /// Whether it was short-lived, or in a temporary namespace.
     #[serde(default)]
     pub(super) is_routine: bool,
-    /// If it was overwritten in a burst of backups, the backup before that burst.
+    /// The rule by which this item alone is a loss.
     #[serde(default)]
-    pub(super) burst_start: Option<u64>,
+    pub(super) rule: Option<LossRule>,
+    /// Whether it has been written again, with other bytes than before the loss.
+    #[serde(default)]
+    pub(super) is_rewritten: bool,
+    /// Whether those bytes may be a restored object, and have yet to be compared.
+    #[serde(default)]
+    pub(super) needs_comparison: bool,
 }
 
 impl LostItem {
@@ -157,8 +162,7 @@ pub(super) fn backups_to_hold(
                     || has_lost_bytes(backup)
                     || total < 10 && is_mostly_corrupted()
             }
-            GroupScope::Broad => exceeds(&all, MOST_MARGIN),
-            GroupScope::Narrow => exceeds(&all, NEARLY_ALL_MARGIN),
+            GroupScope::Broad | GroupScope::Kind => exceeds(&all, MOST_MARGIN),
             GroupScope::Folder => exceeds(&destroyed, NEARLY_ALL_MARGIN),
         }
     };

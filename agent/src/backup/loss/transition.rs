@@ -2,14 +2,15 @@
 //! from the time its deletion begins, because a restore skips it. Performs no I/O.
 
 use std::cell::OnceCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use backup::source::SourceKind;
 use backup::source::loss::{Comparison, FILE_RULES, GroupScope, LossRules};
 use backup::source::loss_scope::ItemPlace;
-use bundle::{Completeness, Item, ItemKind, Manifest, Piece};
+use bundle::{Completeness, Item, ItemKey, ItemKind, Manifest, Piece};
 
 use super::diff::{ItemDiff, SampleResult, of_source};
+use super::evidence::LossRule;
 use super::threshold::GroupId;
 use crate::config::LossDetectionConfig;
 
@@ -19,10 +20,45 @@ pub(super) type TerminatingPaths = BTreeSet<Vec<u8>>;
 /// A time that is off by less than this is reported as exact.
 pub(super) const PROMPT_MILLIS: u64 = 120_000;
 
+/// Identifies names and contents by keyed hashes, so that the ledger reveals neither.
+#[derive(Clone, Copy)]
+pub(super) struct ItemHasher(pub(super) [u8; 32]);
+
+impl ItemHasher {
+    pub(super) fn hash<'b>(&self, parts: impl IntoIterator<Item = &'b [u8]>) -> u64 {
+        let mut hasher = blake3::Hasher::new_keyed(&self.0);
+        parts.into_iter().for_each(|part| _ = hasher.update(part));
+        let digest = hasher.finalize();
+        u64::from_le_bytes(std::array::from_fn(|index| digest.as_bytes()[index]))
+    }
+
+    pub(super) fn name(&self, item: &Item) -> u64 {
+        self.hash([&item.key.path[..]])
+    }
+
+    pub(super) fn content(&self, item: &Item) -> u64 {
+        let blobs = item.content.iter().filter_map(|piece| match piece {
+            Piece::Blob { id, .. } => Some(&id.as_bytes()[..]),
+            Piece::Hole { .. } => None,
+        });
+        // A record has no content: its attributes identify its value.
+        let attributes = item.xattrs.iter().filter(|_| item.content.is_empty());
+        self.hash(blobs.chain(attributes.map(|it| &it.value[..])).chain([&item.link_target[..]]))
+    }
+}
+
+impl std::ops::Deref for BackupTransition<'_> {
+    type Target = ItemHasher;
+
+    fn deref(&self) -> &Self::Target {
+        &self.hasher
+    }
+}
+
 /// The change of all sources from one backup to a later one.
 pub(super) struct BackupTransition<'a> {
     pub(super) config: &'a LossDetectionConfig,
-    pub(super) hash_key: [u8; 32],
+    pub(super) hasher: ItemHasher,
     /// Sequence number of the earlier backup.
     pub(super) from: u64,
     /// Sequence number of the later backup.
@@ -37,6 +73,8 @@ pub(super) struct BackupTransition<'a> {
     /// `None` if the later backup only starts a series of comparisons.
     pub(super) diff: Option<&'a ItemDiff>,
     pub(super) samples: &'a [SampleResult],
+    /// The lost items that were running workloads, or that one requires.
+    pub(super) suspects: &'a BTreeMap<ItemKey, LossRule>,
     pub(super) current: &'a Manifest,
     /// The sources that are backed up on every change.
     pub(super) watched: &'a [&'a str],
@@ -162,31 +200,10 @@ impl<'a> SourceTransition<'a> {
         self.find(path).is_some_and(is_content)
     }
 
-    pub(super) fn hash<'b>(&self, parts: impl IntoIterator<Item = &'b [u8]>) -> u64 {
-        let mut hasher = blake3::Hasher::new_keyed(&self.hash_key);
-        parts.into_iter().for_each(|part| _ = hasher.update(part));
-        let digest = hasher.finalize();
-        u64::from_le_bytes(std::array::from_fn(|index| digest.as_bytes()[index]))
-    }
-
-    pub(super) fn name(&self, item: &Item) -> u64 {
-        self.hash([&item.key.path[..]])
-    }
-
     /// Returns whether the changes may be much older than the backup, because nothing watched the source.
     pub(super) fn is_late(&self) -> bool {
         let is_watched = self.checked_ms > 0 && self.watched.contains(&self.source);
         !is_watched && self.at_ms.saturating_sub(self.checked_ms) > PROMPT_MILLIS
-    }
-
-    pub(super) fn content(&self, item: &Item) -> u64 {
-        let blobs = item.content.iter().filter_map(|piece| match piece {
-            Piece::Blob { id, .. } => Some(&id.as_bytes()[..]),
-            Piece::Hole { .. } => None,
-        });
-        // A record has no content: its attributes identify its value.
-        let attributes = item.xattrs.iter().filter(|_| item.content.is_empty());
-        self.hash(blobs.chain(attributes.map(|it| &it.value[..])).chain([&item.link_target[..]]))
     }
 
     pub(super) fn groups(&self, item: &Item) -> Vec<GroupId> {

@@ -9,7 +9,9 @@ use backup::text::escape::plain;
 use client::backup::formats::server_file::ServerFile;
 use client::backup::{BackupKey, BackupLocation, status_word};
 use client::datetime::{self, BEFORE_DELETION, TimeArgumentUsage};
-use client::restore::{BackupBeforeDeletion, RestoreRequest, before_deletion, before_loss};
+use client::restore::{
+    BackupBeforeDeletion, DeletionGroup, DeletionWindow, RestoreRequest, before_deletion,
+};
 use client::{Error, Result};
 use jiff::tz::TimeZone;
 use proto_types::{BackupId, Code, LogTime, Sequence};
@@ -36,9 +38,7 @@ pub(super) async fn selection(
     };
     let Some(backup) = &arguments.backup else {
         let cluster = arguments.cluster.clone().ok_or_else(missing)?;
-        if let Some(id) = arguments.loss {
-            return before_loss(&context.session, &cluster, id).await;
-        }
+
         if arguments.at.as_deref().map(str::trim) == Some(BEFORE_DELETION) {
             let mut found = before_deletion(&context.session, &cluster, key, request).await?;
             if !found.alternatives.is_empty() && can_ask(context) {
@@ -55,6 +55,9 @@ pub(super) async fn selection(
         let selector = at.as_ref().map_or(BackupSelector::Newest, |at| BackupSelector::At(at.time));
         return Ok(BackupLocation::Fleet { cluster, selector, at });
     };
+    if arguments.loss.is_some() {
+        context.screen.note("--loss takes each item from the backup that has its lost version");
+    }
     let location = |cluster, sequence| BackupLocation::Fleet {
         cluster,
         selector: BackupSelector::Sequence(sequence),
@@ -74,6 +77,31 @@ pub(super) async fn selection(
         ))),
         _ => Ok(location(name.cluster, name.sequence)),
     }
+}
+
+/// Parses the period of `--deleted`.
+pub(super) fn deletion_window(
+    arguments: &RestoreArgs,
+    context: &Context,
+) -> Result<Option<DeletionWindow>> {
+    let Some(since) = &arguments.since else { return Ok(None) };
+    let since = context.parse_time("--since", since, TimeArgumentUsage::Since)?;
+    let until = arguments
+        .until
+        .as_ref()
+        .map(|it| context.parse_time("--until", it, TimeArgumentUsage::Until(Some(&since))));
+    let until = until.transpose()?.map(|until| until.time);
+    if until.is_some_and(|until| until < since.time) {
+        return Err(Error::usage("--until is before --since"));
+    }
+    Ok(Some(DeletionWindow { since: since.time, until, takes_all_groups: arguments.all_groups }))
+}
+
+/// Asks a person at a terminal which group of deletions to restore.
+pub(super) fn choose_group(groups: &[DeletionGroup], context: &Context) -> Result<Option<usize>> {
+    let options = Vec::from_iter(groups.iter().map(|group| group.description.clone()));
+    let question = "There are several groups of deletions. Which one do you want to restore?";
+    can_ask(context).then(|| prompt::choose(question, &options)).transpose()
 }
 
 /// Checks the flags if `--from` names a server's own file. That needs no key, but its safety file does.

@@ -6,7 +6,9 @@ use client::restore::CommandLine;
 /// The flags that choose a backup. Each takes a value.
 const SELECTORS: [&str; 4] = ["--cluster", "--at", "--point", "--backup"];
 /// The flags without a value that can precede a positional argument.
-const SWITCHES: [&str; 9] = [
+const SWITCHES: [&str; 11] = [
+    "--deleted",
+    "--all-groups",
     "--prune",
     "--yes",
     "-y",

@@ -25,8 +25,8 @@ use client::connection::bucket_history::RUNBOOK;
 use client::datetime::BEFORE_DELETION;
 use client::restore::agent_reinstall::RepeatedArgs;
 use client::restore::{
-    CommandLine, ObjectQuery, RestoreObserver, RestoreOutputOptions, RestoreReport, RestoreRequest,
-    RestoreWrites, UndoCommand, WriteLog,
+    CommandLine, DeletionGroup, DeletionWindow, ObjectQuery, RestoreObserver, RestoreOutputOptions,
+    RestoreReport, RestoreRequest, RestoreWrites, UndoCommand, WriteLog,
 };
 use client::{Error, Result};
 use proto_types::{BackupId, KeyFingerprint};
@@ -46,6 +46,7 @@ use crate::views::restore::{agent_lines, end_lines, missing_data_lines, plan_lin
 
 const BACKUP: &str = "Backup selection";
 const GENERAL: &str = "Items and conflicts";
+const NOT_WITH_DELETED: [&str; 5] = ["at", "point", "loss", "prune", "yes"];
 
 /// Arguments of `restore`.
 #[derive(Debug, Args)]
@@ -55,6 +56,8 @@ const GENERAL: &str = "Items and conflicts";
   strongroom restore secret/db -n shop --cluster harbour --at 14:05 --kek harbour.key
   # Restore a deleted namespace
   strongroom restore harbour --to-kubernetes -n shop --at before-deletion --kek harbour.key
+  # Restore whatever was deleted in the last hour, each object in its last version
+  strongroom restore harbour --deleted --since 1h --to-kubernetes --kek harbour.key
   # Restore exactly the items of a loss that `status` reports
   strongroom restore harbour --loss 45 --to-kubernetes --kek harbour.key
   # Preview restoring objects by label from the newest backup
@@ -77,7 +80,19 @@ pub struct RestoreArgs {
     /// Backup ID, or its number if you name the cluster
     #[arg(id = "point", long = "backup", alias = "point", value_name = "ID", help_heading = BACKUP)]
     pub backup: Option<String>,
-    /// Restore only the items of this loss, from its last good backup. `finding list` shows the ID
+    /// Restore the items that were deleted since --since, each in its last version
+    #[arg(long, requires = "since", conflicts_with_all = NOT_WITH_DELETED, help_heading = BACKUP)]
+    deleted: bool,
+    /// Start of the period for --deleted: 1h, 14:05, yesterday
+    #[arg(long, value_name = "TIME", requires = "deleted", conflicts_with_all = NOT_WITH_DELETED, help_heading = BACKUP)]
+    since: Option<String>,
+    /// End of the period for --deleted [default: now]
+    #[arg(long, value_name = "TIME", requires = "deleted", conflicts_with_all = NOT_WITH_DELETED, help_heading = BACKUP)]
+    until: Option<String>,
+    /// With --deleted, restore deletions that are over ten minutes apart together, instead of choosing one group
+    #[arg(long, requires = "deleted", conflicts_with_all = NOT_WITH_DELETED, help_heading = BACKUP)]
+    all_groups: bool,
+    /// Restore only the items of this loss. `finding list` shows the ID
     #[arg(long, value_name = "ID", conflicts_with_all = ["at", "prune"], help_heading = BACKUP)]
     pub loss: Option<u64>,
     /// Restore without coordinators, from a bucket (s3://BUCKET/PREFIX), an export file, a safety
@@ -192,6 +207,7 @@ pub(crate) async fn run(mut arguments: RestoreArgs, context: &Context) -> Result
     backup::prepare_server_file(&mut arguments, context)?;
     let key =
         arguments.key.read(context).map_err(|it| backup::explain_missing_key(it, &arguments))?;
+    let window = backup::deletion_window(&arguments, context)?;
     loop {
         let request = request(&arguments, names.clone())?;
         let backup = backup::selection(&arguments, &key, &request, context).await?;
@@ -200,6 +216,7 @@ pub(crate) async fn run(mut arguments: RestoreArgs, context: &Context) -> Result
             context,
             has_offer: Cell::new(false),
             backup: OnceCell::new(),
+            window: Cell::new(window),
         };
         match client::restore::restore(&context.session, &backup, &key, request, &printer).await {
             Err(error) if printer.has_offer.get() => {
@@ -288,6 +305,8 @@ struct RestorePrinter<'a> {
     has_offer: Cell<bool>,
     /// The ID of the backup, once there is a plan.
     backup: OnceCell<String>,
+    /// The period of `--deleted`, which is narrowed once its deletions are known.
+    window: Cell<Option<DeletionWindow>>,
 }
 
 impl RestoreObserver for RestorePrinter<'_> {
@@ -384,6 +403,23 @@ impl RestoreObserver for RestorePrinter<'_> {
         self.arguments.loss
     }
 
+    fn selected_deletions(&self) -> Option<DeletionWindow> {
+        self.window.get()
+    }
+
+    fn choose_deletions(&self, groups: &[DeletionGroup]) -> Result<Option<usize>> {
+        backup::choose_group(groups, self.context)
+    }
+
+    fn restores_deletions(&self, window: DeletionWindow) {
+        // Once some items are back, the others may be further apart.
+        self.window.set(Some(DeletionWindow { takes_all_groups: true, ..window }));
+    }
+
+    fn deletions_command(&self, cluster: &str, window: DeletionWindow) -> String {
+        window.apply_to(command_line::command(self.words(), &["--cluster", cluster])).to_string()
+    }
+
     fn repeated_args(&self) -> RepeatedArgs {
         RepeatedArgs { fleet: self.context.fleet_args(), key: self.arguments.key.to_args() }
     }
@@ -432,6 +468,14 @@ impl RestorePrinter<'_> {
     /// soon be of the partly restored target.
     fn command(&self) -> CommandLine {
         match self.backup.get().filter(|_| self.arguments.export_file().is_none()) {
+            Some(id) if self.arguments.deleted || self.arguments.loss.is_some() => {
+                let command =
+                    command_line::command(self.words(), &["--cluster", BackupId::cluster_of(id)]);
+                self.window
+                    .get()
+                    .into_iter()
+                    .fold(command, |command, window| window.apply_to(command))
+            }
             Some(id) => command_line::command(self.words(), &["--backup", id]),
             None => CommandLine::new(self.arguments.words.clone()),
         }
@@ -439,7 +483,11 @@ impl RestorePrinter<'_> {
 
     /// Returns the user's command with the flags in `selector`, which select another backup.
     fn command_for_other_backup(&self, selector: &[&str]) -> String {
-        command_line::command(client::shell::without_deletions(self.words()), selector).to_string()
+        DeletionWindow::remove_from(command_line::command(
+            client::shell::without_deletions(self.words()),
+            selector,
+        ))
+        .to_string()
     }
 
     /// Returns the user's arguments, without the positional cluster name or backup ID.

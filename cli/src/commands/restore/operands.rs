@@ -25,8 +25,8 @@ pub(super) fn apply(arguments: &mut RestoreArgs) -> Result<Vec<ObjectReference>>
     {
         return Err(conflicts_with_file(flag));
     }
-    if arguments.loss.is_some() && arguments.export_file().is_some() {
-        return Err(conflicts_with_file("--loss"));
+    if (arguments.loss.is_some() || arguments.deleted) && arguments.export_file().is_some() {
+        return Err(conflicts_with_file(if arguments.deleted { "--deleted" } else { "--loss" }));
     }
     if arguments.partial && arguments.export_file().is_none() {
         return Err(Error::usage("--partial requires --from FILE"));
@@ -96,6 +96,7 @@ fn select_backup(arguments: &mut RestoreArgs, operand: &str) -> Result<()> {
         ("--from FILE", arguments.export_file().is_some()),
         ("--backup", is_backup_id && arguments.backup.is_some()),
         ("--at", is_backup_id && arguments.at.is_some()),
+        ("--deleted", is_backup_id && arguments.deleted),
     ];
     if let Some((flag, _)) = conflicts.into_iter().find(|(_, is_given)| *is_given) {
         let (what, remedy) = match is_backup_id {

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use backup::history::{HistoryItemFilter, ItemChangeKind};
+use backup::source::loss_scope::{ItemPlace, LossScope, NAMESPACE_KIND};
 use backup::store::BackupInfo;
 use bundle::Item;
 use proto_types::LogTime;
@@ -38,6 +39,8 @@ pub struct DeletedNamespace {
     pub is_recreated: bool,
     /// Whether the cluster has other sources.
     pub has_other_sources: bool,
+    /// The IDs of the losses that are known not to include it.
+    pub other_losses: Vec<u64>,
 }
 
 fn deletions(
@@ -64,6 +67,7 @@ fn deletions(
                 is_time_exact: !timeline.follows_gap(deleted),
                 is_recreated: is_live(&runs[0]),
                 has_other_sources: timeline.backups[place].source_statuses.len() > 1,
+                other_losses: Vec::new(),
             })
         });
         found.extend(deletions);
@@ -101,6 +105,18 @@ impl Client {
             sources::history::timeline(&reader, &selected, (&wanted, None), &listener).await;
         bar.finish();
         let (timeline, _) = found?;
-        Ok(deletions(&timeline, held, repository.loss_spans(cluster, &timeline).await))
+        let mut found = deletions(&timeline, held, repository.loss_spans(cluster, &timeline).await);
+        for loss in repository.findings(cluster).await?.into_iter().filter_map(|it| it.loss) {
+            let Some(scope) = LossScope::decrypt(backups.opened.keyring(), loss.id, &loss.scope)
+            else {
+                continue;
+            };
+            for namespace in &mut found {
+                let place =
+                    ItemPlace { area: namespace.name.clone(), kind: NAMESPACE_KIND.to_owned() };
+                namespace.other_losses.extend((!scope.has(&place)).then_some(loss.id));
+            }
+        }
+        Ok(found)
     }
 }

@@ -110,7 +110,7 @@ pub struct ItemVersionView {
 }
 
 /// A backup that could not be read.
-#[derive(Clone, Serialize)]
+#[derive(Debug, Clone, Serialize)]
 pub struct UnreadView {
     pub point: String,
     pub reason: String,

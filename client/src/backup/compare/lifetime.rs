@@ -18,30 +18,37 @@ use crate::backup::last_good::{
 
 /// A period in which an item existed without interruption.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Lifetime {
+pub(crate) struct Lifetime {
     pub(super) first: usize,
-    pub(super) last: usize,
+    pub(crate) last: usize,
     /// The first backup that shows the deletion.
-    pub(super) deleted: Option<usize>,
+    pub(crate) deleted: Option<usize>,
 }
 
 /// Returns whether a backup read a source. Otherwise, the absence of an item proves nothing.
-fn was_read(timeline: &Timeline, place: usize, source: &str) -> bool {
+pub(crate) fn was_read(timeline: &Timeline, place: usize, source: &str) -> bool {
     !matches!(timeline.backups[place].source_status(source), None | Some(Completeness::Failed(_)))
 }
 
 /// Returns whether the item exists in the backups of a run, and is not being deleted.
-pub(super) fn is_live(run: &ItemVersionRun<'_>) -> bool {
+pub(crate) fn is_live(run: &ItemVersionRun<'_>) -> bool {
     run.change != ItemChangeKind::Deleted && !is_deleted(run.item)
 }
 
 /// Returns the lifetimes of an item, oldest first, given its runs.
 pub(super) fn lifetimes(timeline: &Timeline, runs: &[ItemVersionRun<'_>]) -> Vec<Lifetime> {
+    lifetimes_with(runs, |place, item| was_read(timeline, place, &item.key.source))
+}
+
+/// Like [`lifetimes`]. `would_list` says whether a backup would have an item if it had existed.
+pub(crate) fn lifetimes_with(
+    runs: &[ItemVersionRun<'_>],
+    would_list: impl Fn(usize, &Item) -> bool,
+) -> Vec<Lifetime> {
     let mut all: Vec<Lifetime> = Vec::new();
     for run in runs.iter().rev() {
         let is_listed = run.change != ItemChangeKind::Deleted;
-        let shows_deletion =
-            |place: &usize| is_listed || was_read(timeline, *place, &run.item.key.source);
+        let shows_deletion = |place: &usize| is_listed || would_list(*place, run.item);
         let is_first = all.is_empty();
         match all.last_mut().filter(|open| open.deleted.is_none()) {
             Some(open) if is_live(run) => open.last = run.last,
@@ -84,10 +91,10 @@ pub(super) fn match_periods<'a, 't>(
 }
 
 /// The runs of one item, newest first.
-pub(super) type ItemRuns<'t> = [ItemVersionRun<'t>];
+pub(crate) type ItemRuns<'t> = [ItemVersionRun<'t>];
 
 /// Returns the run that includes a backup, unless the item appeared only later.
-pub(super) fn run_at<'a, 't>(
+pub(crate) fn run_at<'a, 't>(
     runs: &'a ItemRuns<'t>,
     place: usize,
 ) -> Option<&'a ItemVersionRun<'t>> {

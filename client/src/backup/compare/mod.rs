@@ -7,5 +7,5 @@ pub(crate) mod deleted_namespaces;
 pub(crate) mod diff;
 pub(crate) mod find;
 pub(crate) mod history;
-mod lifetime;
+pub(crate) mod lifetime;
 mod scan;

@@ -1,12 +1,10 @@
 //! Finds the `restore` flags and the pattern that restore a given item, for suggested commands and
 //! error hints. No other module of the client branches on the kind of a source.
 
-use std::mem::take;
-
 use backup::OpenedBackup;
 use backup::inspect::item_kind_name;
 pub(crate) use backup::patterns::escaped;
-use backup::restore::{RestoreTarget, TargetUndo, UndoInputs};
+use backup::restore::{RestoreTarget, TargetFit, TargetUndo, UndoInputs};
 use backup::store::BackupInfo;
 use backup::text::escape::plain;
 use bundle::{Item, ItemKind};
@@ -38,6 +36,15 @@ pub(crate) fn origin_flags(item: &Item, is_other: bool) -> Option<&'static [&'st
 /// Returns whether a kind of target is a server, which selects items only by pattern.
 pub(crate) fn is_server_target(kind: &str) -> bool {
     !["directory", "kubernetes"].contains(&kind)
+}
+
+/// Returns the index of the target that restores a single item best, if any can.
+pub(crate) fn target_of(targets: &[Box<dyn RestoreTarget>], item: &Item) -> Option<usize> {
+    let home = origin_flags(item, false).and_then(|flags| flags[0].strip_prefix("--to-"));
+    let is_copied =
+        |it: &dyn RestoreTarget| item.kind != ItemKind::Record && it.fit(item) == TargetFit::Copy;
+    (targets.iter().position(|it| Some(it.kind()) == home))
+        .or_else(|| targets.iter().position(|it| is_copied(&**it)))
 }
 
 /// Returns the `restore` arguments that select one item and its usual target. `has_children` means
@@ -157,8 +164,8 @@ pub struct ServerAccess {
 impl ServerAccess {
     /// Returns the target that reaches a server at the addresses in a safety file. `is_replaced` is
     /// set if the restore may have changed the server's identity.
-    pub(crate) fn take_target(
-        &mut self,
+    pub(crate) fn target(
+        &self,
         kind: &str,
         connection: KubeConnection,
         is_replaced: bool,
@@ -169,16 +176,17 @@ impl ServerAccess {
                 app_binding: None,
                 connection,
                 may_be_another: is_replaced,
-                ..take(&mut self.vault)
+                ..self.vault.clone()
             }),
             "consul" => {
-                self.consul.overrides.other_cluster = is_replaced;
-                Box::new(ConsulTarget { address: None, ..take(&mut self.consul) })
+                let mut target = ConsulTarget { address: None, ..self.consul.clone() };
+                target.overrides.other_cluster = is_replaced;
+                Box::new(target)
             }
             "neuvector" => Box::new(NeuVectorTarget {
                 addresses: Vec::new(),
                 connection,
-                ..take(&mut self.neuvector)
+                ..self.neuvector.clone()
             }),
             _ => return None,
         })

@@ -30,7 +30,7 @@ impl PlanCaveats {
         let unmet =
             missing::warn_unmatched(opened, &context.options.choice, plan, observer).await?;
         let dangling = missing::warn_dangling(plan, observer);
-        let complete = match context.backup.is_file() {
+        let complete = match context.backup.is_file() || context.versions.is_some() {
             true => None,
             false => EarlierCompleteBackup::find(opened, plan.sources(), context.session).await,
         };

@@ -90,7 +90,7 @@ pub(crate) async fn find(
     losses: Option<Vec<v1::Finding>>,
     context: &RestoreContext<'_>,
 ) -> Vec<BackupBeforeLoss> {
-    if context.backup.is_file() || context.observer.selected_loss().is_some() {
+    if context.backup.is_file() || context.versions.is_some() {
         return Vec::new();
     }
     if let Some(losses) = losses

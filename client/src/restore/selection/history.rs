@@ -24,9 +24,9 @@ use crate::{Result, Session};
 
 /// A part of a selection that can be deleted separately: a named object, a Helm release, a
 /// namespace or a pattern.
-struct SelectionPart {
+pub(super) struct SelectionPart {
     label: String,
-    choice: RestoreItemSelection,
+    pub(super) choice: RestoreItemSelection,
     object: Option<ObjectSearch>,
     has_several_sources: bool,
     /// Whether it is a whole Helm release, which is deleted once its records are.
@@ -34,7 +34,7 @@ struct SelectionPart {
 }
 
 impl SelectionPart {
-    fn all(
+    pub(super) fn all(
         request: &RestoreRequest,
         backup: &OpenedBackup,
         catalog: &KindCatalog,
@@ -77,7 +77,7 @@ impl SelectionPart {
     }
 
     /// Applies all criteria except those that need the item's content.
-    fn matches_name(&self, item: &Item) -> bool {
+    pub(super) fn matches_name(&self, item: &Item) -> bool {
         let RestoreItemSelection { include, exclude, .. } = &self.choice;
         !item.key.path.is_empty()
             && self.choice.matches_name(item)

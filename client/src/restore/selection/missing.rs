@@ -89,7 +89,7 @@ pub(crate) async fn explain_no_match(
     context: &RestoreContext<'_>,
     opened: &OpenedBackup,
 ) -> Error {
-    if error.code() != Code::NothingMatches {
+    if error.code() != Code::NothingMatches || context.versions.is_some() {
         return error;
     }
     let RestoreContext { request, options, .. } = context;
@@ -151,7 +151,10 @@ pub(crate) async fn explain_remains(
     context: &RestoreContext<'_>,
     opened: &OpenedBackup,
 ) -> Error {
-    if error.code() != Code::NothingMatches || Recommendation::is_in(&error) {
+    if error.code() != Code::NothingMatches
+        || Recommendation::is_in(&error)
+        || context.versions.is_some()
+    {
         return error;
     }
     let survey = intact_backup::survey(&context.request, opened).await.unwrap_or_default();

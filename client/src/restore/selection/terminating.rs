@@ -80,7 +80,7 @@ pub(crate) async fn error(
     if is_everything && (request.mode != RestoreMode::Apply || !plan.parts().any(changes)) {
         error = error.with_detail(proto::detail::UNCHANGED, "true");
     }
-    if context.backup.is_file() {
+    if context.backup.is_file() || context.versions.is_some() {
         return error;
     }
     if is_everything {

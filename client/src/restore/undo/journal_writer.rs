@@ -116,7 +116,7 @@ impl<'a> JournalWriter<'a> {
                 _ => None,
             };
             let to = record.as_ref().and_then(|record| record.destination.clone());
-            let target = self.context.request.targets.get(index);
+            let target = self.context.request.targets.iter().find(|it| it.kind() == part.target());
             let KubeConnection { kubeconfig, context } =
                 target.and_then(|it| it.kube_connection()).map(resolved).unwrap_or_default();
             journal.header.targets.push(JournalTarget {

@@ -201,13 +201,12 @@ pub async fn undo(
         return Err(already_undone(""));
     }
     let targets = &journal.header.targets;
-    let mut options =
+    let options =
         observer.options(&Vec::from_iter(targets.iter().map(|it| (&*it.kind, &*it.to))))?;
     let mut files = Vec::new();
     for target in targets.iter().filter(|target| target.is_covered()) {
-        files.push(
-            TargetFiles::open((session, key), (&journal, target), &request, &mut options).await?,
-        );
+        files
+            .push(TargetFiles::open((session, key), (&journal, target), &request, &options).await?);
     }
     let mut parts = plan_targets(&files).await?;
     let targets = views(targets, &parts);

@@ -43,7 +43,7 @@ impl TargetFiles {
         (session, key): (&Session, &BackupKey),
         (journal, target): (&Journal, &JournalTarget),
         request: &UndoRequest,
-        options: &mut UndoOptions,
+        options: &UndoOptions,
     ) -> Result<Self> {
         let open = async |role: JournalFile| -> Result<OpenedBackup> {
             let path = role.path(&journal.directory, target.index);
@@ -98,11 +98,7 @@ impl TargetFiles {
             safety_file,
             safety_directory,
             created: CreatedIds::parse(&created.unwrap_or_default()),
-            server: options.servers.take_target(
-                &target.kind,
-                connection.clone(),
-                !target.has_record,
-            ),
+            server: options.servers.target(&target.kind, connection.clone(), !target.has_record),
             connection,
             on_conflict: request.on_conflict,
             is_interrupted: header.state != JournalState::Restored && !header.has_kept,

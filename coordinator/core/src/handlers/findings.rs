@@ -9,9 +9,12 @@ use super::context::ApplyContext;
 use super::{coverage, losses};
 use crate::command::{ClearFinding, RaiseFinding};
 use crate::finding_kinds::{
-    BACKUPS_INSIDE_CLUSTER, BUCKET_LOCK_WEAK, BUCKET_OVERWRITES, BUCKET_UNUSED, LOSS_ENDED,
+    BACKUPS_INSIDE_CLUSTER, BUCKET_LOCK_WEAK, BUCKET_OVERWRITES, BUCKET_UNUSED,
+    CLUSTER_MASS_DELETION, LOSS_ENDED,
 };
-use crate::levels::{ACCEPTED_FINDINGS_LEVEL, LINEAGE_HOLD_LEVEL, LOSS_LEVEL, PROTECTION_LEVEL};
+use crate::levels::{
+    ACCEPTED_FINDINGS_LEVEL, LINEAGE_HOLD_LEVEL, LOSS_LEVEL, PROTECTION_LEVEL, SEPARATE_HOLDS_LEVEL,
+};
 use crate::limits::{
     FINDING_KIND_BYTES_MAX, FINDING_SUBJECT_BYTES_MAX, FINDING_TEXT_BYTES_MAX,
     FINDINGS_PER_SCOPE_MAX,
@@ -53,6 +56,11 @@ pub(crate) fn raise(
     if new && !losses::make_room(state, command) {
         let have = state.findings_of(command.key.scope).count() + 1;
         check_limit(Limit::Findings, have, FINDINGS_PER_SCOPE_MAX)?;
+    }
+    let was_routine = state.findings.get(&command.key).is_some_and(|it| it.is_routine_loss());
+    let is_significant = command.loss.as_ref().is_some_and(|loss| !loss.is_routine);
+    if state.level >= SEPARATE_HOLDS_LEVEL && was_routine && is_significant {
+        losses::make_room(state, command);
     }
     store(state, context, command);
     Ok(Outcome::FindingRaised { new })
@@ -153,7 +161,10 @@ fn clear_one(
     let mut successor = None;
     if let (Some(open), FindingScope::Cluster(cluster)) = (holding.cloned(), &key.scope) {
         if is_by_user {
-            accept_as_baseline(state, cluster);
+            // The coordinators raise this finding again for as long as the cluster is smaller.
+            if state.level < SEPARATE_HOLDS_LEVEL || key.kind == CLUSTER_MASS_DELETION.name {
+                accept_as_baseline(state, cluster);
+            }
         } else if !state.has_expired(&open, context.now) {
             if is_cleared_by_users_only(state, key) || open.is_routine_loss() {
                 return false;

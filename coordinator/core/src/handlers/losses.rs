@@ -38,7 +38,7 @@ pub(super) fn apply_rules(finding: &mut Finding, open: Option<&Finding>) {
     if let Some(earlier) = earlier {
         loss.is_routine &= earlier.is_routine;
         loss.last_good = earlier.last_good;
-        // The report that the data is back does not change the details of the loss.
+        // The report that the items have returned does not change the details of the loss.
         if finding.severity == Severity::Info && !loss.is_routine {
             *loss = Loss { is_routine: false, ..earlier.clone() };
         }

@@ -24,11 +24,18 @@ const LEVEL_0_2_0: Level = Level::new(8);
 /// The feature level of release 0.3.0.
 const LEVEL_0_3_0: Level = Level::new(9);
 
+/// The feature level of release 0.4.0.
+const LEVEL_0_4_0: Level = Level::new(10);
+
 impl State {
     /// Returns this state at a level that a client with the level `readable` supports, or `None` if
     /// that level cannot represent everything that a restore needs.
     pub fn downgraded_for(&self, readable: u32) -> Option<Self> {
         match readable {
+            // Level 11 changes only rules.
+            _ if readable >= LEVEL_0_4_0.get().into() => {
+                Some(Self { level: self.level.min(LEVEL_0_4_0), ..self.clone() })
+            }
             _ if readable >= LEVEL_0_3_0.get().into() => self.at_level_9(),
             _ if readable >= LEVEL_0_2_0.get().into() => self.at_level_9()?.at_level_8(),
             _ => self.downgraded(),

@@ -175,7 +175,7 @@ impl FindingFacts<'_> {
         EMPTIED_FINDINGS.contains(&self.kind)
     }
 
-    /// Returns whether it reports missing data. Once the data is back, an agent lowers the severity
+    /// Returns whether it reports missing data. Once the items match the backup, an agent lowers the severity
     /// but keeps the hold. A new key lineage holds a backup although nothing is missing.
     fn is_loss(&self) -> bool {
         self.held.is_some()

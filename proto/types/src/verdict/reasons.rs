@@ -106,7 +106,7 @@ pub(super) fn list(
     }
 
     let restore = "run `strongroom finding list` for the backup to restore. Clear the finding \
-                   when the data is back, or to accept the loss";
+                   after a restore, or to accept the loss";
     for finding in cluster.findings.iter().filter(|it| it.is_emptied_source()) {
         let message = format!("the source {} has lost all or most of its data", finding.subject);
         reasons.push(of_finding(kind::SOURCE_EMPTIED, message, restore, finding));

@@ -23,7 +23,6 @@ pub const KIND: SourceKind = SourceKind {
     items: None,
     document_renderer: None,
     diff_renderer: None,
-    parts: None,
     identity: None,
     loss: LossRules { is_stream: true, ..FILE_RULES },
     findings: &[],

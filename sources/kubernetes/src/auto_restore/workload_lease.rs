@@ -78,6 +78,13 @@ impl WorkloadLease {
         }
     }
 
+    /// Accepts that the Lease has been used since it was observed. Fails if it is still in use.
+    #[proto::boxed]
+    pub async fn observe_again(&mut self) -> Result<(), WorkloadLeaseError> {
+        *self = Self::observe(&self.api, &self.namespace, Duration::ZERO, &self.env).await?;
+        Ok(())
+    }
+
     /// Returns whether the previous restore was interrupted before it released the Lease.
     pub const fn was_abandoned(&self) -> bool {
         self.was_abandoned

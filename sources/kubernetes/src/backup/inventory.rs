@@ -1,11 +1,11 @@
 //! Holds the result of listing a cluster for a backup: the objects found, and the kinds that could
 //! not be listed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use backup::source::{Entry, EntryAttributes, SourceIssue, SourceListing, StorageClass};
-use bundle::{Item, ItemKind};
+use bundle::ItemKind;
 
 use super::issues::KIND_VANISHED;
 use super::source::ObjectFingerprint;
@@ -81,21 +81,4 @@ pub(crate) fn entry(path: Vec<u8>, content: ObjectFingerprint, place: StorageCla
         place,
         atomic_group: None,
     }
-}
-
-/// Returns the existing namespaces with their object counts.
-pub(crate) fn namespaces<'i>(items: &[&'i Item]) -> BTreeMap<&'i [u8], u64> {
-    let objects = items.iter().copied().filter(|item| item.kind == ItemKind::Object);
-    let found = objects.clone().filter_map(|item| item.key.path.strip_prefix(b"core/Namespace/"));
-    let mut found: BTreeMap<&[u8], u64> =
-        found.filter(|name| !name.is_empty()).map(|name| (name, 0)).collect();
-    for item in objects {
-        // group/Kind/namespace/name
-        let mut parts = item.key.path.split(|byte| *byte == b'/');
-        let namespace = parts.nth(2).filter(|_| parts.next().is_some());
-        if let Some(size) = namespace.and_then(|name| found.get_mut(name)) {
-            *size += 1;
-        }
-    }
-    found
 }

@@ -5,7 +5,6 @@ mod collect;
 mod debounce;
 pub(crate) mod inventory;
 pub(crate) mod issues;
-pub(crate) mod loss;
 pub(crate) mod mirror;
 pub(crate) mod source;
 pub(crate) mod validation;

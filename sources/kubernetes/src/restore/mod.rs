@@ -319,7 +319,7 @@ impl TargetRestore for KubernetesRestore<'_> {
 
     fn precaution(&self) -> Option<String> {
         let volumes = Some(&self.plan.volumes.endangered).filter(|it| !it.is_empty())?;
-        let names: String = volumes.iter().map(|name| quoted(name) + " ").collect();
+        let names: String = volumes.keys().map(|name| quoted(name) + " ").collect();
         let has_step = |name: &String| {
             self.plan.volumes.steps.contains_key(&volume_plan::volume_name(name).to_string())
         };
@@ -327,7 +327,7 @@ impl TargetRestore for KubernetesRestore<'_> {
         Some(format!(
             "an unfinished deletion is about to erase {}; to keep the data, {}run `{}` now",
             proto_types::count(volumes.len() as u64, "volume"),
-            if volumes.iter().all(has_step) { "" } else { "ask a cluster admin to " },
+            if volumes.keys().all(has_step) { "" } else { "ask a cluster admin to " },
             self.options.kubectl(&format!("patch pv {names}-p {patch}"))
         ))
     }
@@ -431,7 +431,7 @@ impl TargetRestore for KubernetesRestore<'_> {
             self.plan.api.write_log = Some(run.writes.clone());
             let mut applied =
                 apply::apply(&self.plan, self.options.on_conflict, false, run).await?;
-            self.plan.volumes.endangered.retain(|name| !applied.volumes.retained.contains(name));
+            self.plan.volumes.endangered.retain(|name, _| !applied.volumes.retained.contains(name));
             applied.volumes.prepend(std::mem::take(&mut self.plan.volumes.early));
             // The journal and the report share one read of the objects.
             run.progress.on(ProgressEvent::begin(Phase::Comparing));

@@ -517,3 +517,15 @@ pub(super) struct IdleAutoscaler {
     /// Whether the backup says so. Otherwise it only does not show a manual stop.
     pub(super) is_recorded: bool,
 }
+
+/// Maximum number of objects that a reason names.
+const NAMES_MAX: usize = 10;
+
+/// Joins names for a reason.
+pub(crate) fn join_names<T: ToString>(names: impl IntoIterator<Item = T>) -> String {
+    let names: Vec<String> = names.into_iter().map(|name| name.to_string()).collect();
+    match names.len().saturating_sub(NAMES_MAX) {
+        0 => names.join(", "),
+        more => format!("{} and {more} more", names[..NAMES_MAX].join(", ")),
+    }
+}

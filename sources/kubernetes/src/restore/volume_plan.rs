@@ -2,9 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use backup::restore::{PlannedItemView, RestoreAction};
+use backup::restore::{Failure, PlannedItemView, RestoreAction};
 
-use super::apply::VolumeResults;
 use super::plan::{ActionGround, KubePlan, PlannedObject};
 use crate::objects::name::{KindName, ObjectName};
 
@@ -12,8 +11,8 @@ use crate::objects::name::{KindName, ObjectName};
 pub(super) struct VolumePlan {
     /// The changes to existing volumes, by path.
     pub(super) steps: BTreeMap<String, VolumeStep>,
-    /// The names of the volumes that an unfinished deletion would erase.
-    pub(super) endangered: BTreeSet<String>,
+    /// The PVC of each volume that an unfinished deletion would erase.
+    pub(super) endangered: BTreeMap<String, ObjectName>,
     /// The PVCs that are replaced to bind them to their earlier volumes, grouped by workload.
     pub(super) swaps: Vec<Vec<ObjectName>>,
     /// The results of the steps that preceded the safety copy.
@@ -74,4 +73,13 @@ impl KubePlan {
             })
         })
     }
+}
+
+/// What the steps have done to the volumes.
+#[derive(Default)]
+pub(crate) struct VolumeResults {
+    /// The notes and the failure of each changed volume, by name.
+    pub(crate) changes: BTreeMap<String, (Vec<String>, Option<Failure>)>,
+    /// The volumes that were read back with the policy `Retain`.
+    pub(crate) retained: BTreeSet<String>,
 }

@@ -28,6 +28,8 @@ pub(super) struct RestoreLock {
     lease: Option<WorkloadLease>,
     /// The warning for a restore that lacks permission to use the Lease.
     warning: OnceLock<String>,
+    /// Whether an earlier part of the same restore holds the Lease until it has written.
+    is_second: bool,
 }
 
 impl RestoreLock {
@@ -176,6 +178,10 @@ impl TargetRestore for ExclusiveRestore<'_> {
         self.inner.add_from_later_backup(later)
     }
 
+    fn follow_earlier_part(&mut self) {
+        self.lock.is_second = true;
+    }
+
     fn logs_writes(&self) -> bool {
         self.inner.logs_writes()
     }
@@ -189,6 +195,9 @@ impl TargetRestore for ExclusiveRestore<'_> {
         run: &'a RestoreRun<'_>,
     ) -> RestoreStep<'a, Option<SafetyCopy>> {
         Box::pin(async move {
+            if self.lock.is_second {
+                return self.inner.save_existing(run).await;
+            }
             let saved = self.lock.during(self.inner.save_existing(run)).await;
             if saved.is_err() {
                 self.lock.release().await;
@@ -203,6 +212,10 @@ impl TargetRestore for ExclusiveRestore<'_> {
 
     fn apply<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, ()> {
         Box::pin(async move {
+            if let Some(lease) = self.lock.lease.as_mut().filter(|_| self.lock.is_second) {
+                // The part checks again that its keys are as planned.
+                lease.observe_again().await.map_err(restore_error)?;
+            }
             let fence = LockFence(&self.lock, run.fence);
             let run = RestoreRun { fence: Some(&fence), ..run.clone() };
             let applied = self.lock.during(self.inner.apply(&run)).await;

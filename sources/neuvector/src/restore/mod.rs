@@ -36,6 +36,7 @@ use lock::{ExclusiveRestore, RestoreLock};
 const TARGET_NAME: &str = "neuvector";
 
 /// Options for restoring into NeuVector. Unset options default to the values in the backup.
+#[derive(Clone)]
 pub struct NeuVectorTarget {
     /// Connection to the target cluster.
     pub connection: KubeConnection,

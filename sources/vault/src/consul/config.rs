@@ -22,7 +22,6 @@ pub const KIND: SourceKind = SourceKind {
     items: Some(ITEMS),
     document_renderer: Some(&super::document::RENDERER),
     diff_renderer: None,
-    parts: None,
     identity: None,
     loss: super::keys::LOSS_RULES,
     findings: finding_kinds::ALL,

@@ -31,7 +31,7 @@ use zeroize::Zeroizing;
 use super::{BindingName, KIND};
 
 /// Options for restoring into Vault. Unset options default to the values in the backup.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct VaultTarget {
     /// Address of one node, or of every node.
     pub addresses: Vec<String>,

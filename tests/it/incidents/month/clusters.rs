@@ -1,4 +1,4 @@
-//! The two clusters in which the month runs: objects in memory, and a real control plane.
+//! A cluster whose objects are in memory, with its agent and coordinator.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -10,29 +10,12 @@ use backup::source::{
 use bundle::{ItemKind, Xattr};
 use proto_types::lock;
 use serde_json::json;
-use tests::wait::until_true;
-use tests::{Agent, Cli, Fleet, KubeServer, skip, text};
+use tests::{Cli, Fleet};
 
-use super::{AGENT_SETTINGS, Objects, is_in, manifest, value_of};
-use crate::agent::fixture::{AgentFixture, CLUSTER_NAME};
+use super::{AGENT_SETTINGS, Objects, is_in, manifest};
+use crate::agent::fixture::AgentFixture;
 
-/// A cluster with its agent and coordinator.
-pub(super) trait Cluster {
-    fn name(&self) -> &str;
-    fn cli(&self) -> Cli;
-    fn kek(&self) -> PathBuf;
-    async fn put(&mut self, path: &str, value: &str);
-    async fn delete(&mut self, path: &str);
-    async fn delete_namespace(&mut self, name: &str);
-    async fn objects(&self) -> Objects;
-    async fn back_up(&mut self) -> u64;
-    /// Restarts the coordinator and the agent with their clocks this far ahead.
-    async fn set_clocks_ahead(&mut self, hours: u64);
-    /// Runs a restore command that selects `objects`.
-    async fn restore(&mut self, arguments: &[&str], objects: &Objects);
-}
-
-async fn restart_ahead(fleet: &mut Fleet, hours: u64) {
+pub(super) async fn restart_ahead(fleet: &mut Fleet, hours: u64) {
     fleet.stop_all().await;
     fleet.node_mut(1).set_clock_ahead(hours);
     fleet.start_and_wait().await;
@@ -102,13 +85,15 @@ pub(super) struct SimulatedCluster {
     fixture: AgentFixture,
     source: Arc<MemorySource>,
     hours: u64,
+    /// The commit time and the objects of each backup, oldest first.
+    pub(super) history: Vec<(u64, Objects)>,
 }
 
 impl SimulatedCluster {
     pub(super) async fn start(fleet: Fleet) -> Self {
         let mut fixture = AgentFixture::in_fleet(fleet, &[]).await;
         fixture.tables = AGENT_SETTINGS;
-        let mut cluster = Self { fixture, source: Arc::default(), hours: 0 };
+        let mut cluster = Self { fixture, source: Arc::default(), hours: 0, history: Vec::new() };
         cluster.start_agent();
         cluster
     }
@@ -119,31 +104,24 @@ impl SimulatedCluster {
             vec![SourceConfig { kind, ..SourceConfig::from_open_source(self.source.clone()) }];
         self.fixture.start_agent_with(config);
     }
-}
-
-impl Cluster for SimulatedCluster {
-    fn name(&self) -> &str {
-        CLUSTER_NAME
-    }
-
-    fn cli(&self) -> Cli {
+    pub(super) fn cli(&self) -> Cli {
         self.fixture.fleet.admin_cli()
     }
 
-    fn kek(&self) -> PathBuf {
+    pub(super) fn kek(&self) -> PathBuf {
         self.fixture.path("state/kek.key")
     }
 
-    async fn put(&mut self, path: &str, value: &str) {
+    pub(super) fn put(&self, path: &str, value: &str) {
         lock(&self.source.0).0.insert(path.to_owned(), value.to_owned());
     }
 
-    async fn delete(&mut self, path: &str) {
+    pub(super) fn delete(&self, path: &str) {
         lock(&self.source.0).0.remove(path);
     }
 
     /// Deletes in steps, as the namespace controller does, and backs up after each.
-    async fn delete_namespace(&mut self, name: &str) {
+    pub(super) async fn delete_namespace(&mut self, name: &str) {
         lock(&self.source.0).1 = format!("core/Namespace/{name}");
         self.back_up().await;
         lock(&self.source.0).0.retain(|path, _| !(is_in(path, name) && path.contains("/Secret/")));
@@ -153,125 +131,27 @@ impl Cluster for SimulatedCluster {
         state.1.clear();
     }
 
-    async fn objects(&self) -> Objects {
-        lock(&self.source.0).0.clone()
-    }
-
-    async fn back_up(&mut self) -> u64 {
-        // A simulated backup takes no time, in which the leader could notify or prune.
-        tokio::time::sleep(std::time::Duration::from_secs(2)).await;
-        self.fixture.backup().await.sequence
-    }
-
-    async fn set_clocks_ahead(&mut self, hours: u64) {
-        restart_ahead(&mut self.fixture.fleet, hours).await;
-        self.fixture.advance_clock_hours(hours - std::mem::replace(&mut self.hours, hours));
-        self.start_agent();
-    }
-
-    async fn restore(&mut self, _: &[&str], objects: &Objects) {
-        lock(&self.source.0).0.extend(objects.clone());
-    }
-}
-
-/// An API server with a controller manager, and an agent that watches it.
-pub(super) struct RealCluster {
-    /// `None` until the first backup, which must have the applications.
-    agent: Option<Agent>,
-    server: KubeServer,
-    fleet: Fleet,
-}
-
-/// Returns the URL path of an object, or of all objects of a kind.
-fn url(path: &str) -> String {
-    let parts: Vec<&str> = path.split('/').collect();
-    let root =
-        if parts[0] == "core" { "/api/v1".to_owned() } else { format!("/apis/{}/v1", parts[0]) };
-    let plural = format!("{}s", parts[1].to_lowercase());
-    match parts[2..] {
-        [namespace, name] => format!("{root}/namespaces/{namespace}/{plural}/{name}"),
-        [name] => format!("{root}/{plural}/{name}"),
-        _ => format!("{root}/{plural}"),
-    }
-}
-
-impl RealCluster {
-    pub(super) async fn start(test: &str, fleet: Fleet) -> Option<Self> {
-        skip::faketime().map_err(|reason| skip::skip(test, &reason)).ok()?;
-        let mut server = KubeServer::start(test, &fleet.scratch("server")).await?;
-        server.start_controllers();
-        Some(Self { agent: None, server, fleet })
-    }
-}
-
-impl Cluster for RealCluster {
-    fn name(&self) -> &str {
-        "harbour"
-    }
-
-    fn cli(&self) -> Cli {
-        self.fleet.admin_cli()
-    }
-
-    fn kek(&self) -> PathBuf {
-        self.agent.as_ref().unwrap().kek()
-    }
-
-    async fn put(&mut self, path: &str, value: &str) {
-        self.server.apply(&url(path), &manifest(path, value)).await;
-    }
-
-    async fn delete(&mut self, path: &str) {
-        self.server.delete(&format!("{}?propagationPolicy=Background", url(path))).await;
-    }
-
-    async fn delete_namespace(&mut self, name: &str) {
-        let url = url(&format!("core/Namespace/{name}"));
-        self.server.delete(&url).await;
-        until_true("the namespace is gone", async || !self.server.has(&url).await).await;
-    }
-
-    async fn objects(&self) -> Objects {
-        let mut objects = Objects::new();
-        for kind in ["core/Namespace", "core/ConfigMap", "core/Secret", "apps/Deployment"] {
-            for mut object in self.server.get(&url(kind)).await["items"].as_array().unwrap().clone()
-            {
-                object["kind"] = json!(kind.split('/').nth(1));
-                let names =
-                    ["namespace", "name"].iter().filter_map(|it| object["metadata"][it].as_str());
-                let path = format!("{kind}/{}", names.collect::<Vec<_>>().join("/"));
-                objects.extend(value_of(&object).map(|value| (path, value)));
-            }
-        }
+    /// Returns the objects whose deletion has not begun.
+    pub(super) fn objects(&self) -> Objects {
+        let (mut objects, terminating) = lock(&self.source.0).clone();
+        objects.retain(|path, _| {
+            terminating.is_empty() || !is_in(path, terminating.rsplit('/').next().unwrap())
+        });
         objects
     }
 
-    async fn back_up(&mut self) -> u64 {
-        if self.agent.is_none() {
-            let kubeconfig = self.server.kubeconfig("admin");
-            let tables = format!(
-                "{AGENT_SETTINGS}[[sources]]\nkind = \"kubernetes\"\nkubeconfig = {kubeconfig:?}\n"
-            );
-            let directory = self.fleet.scratch("unused");
-            self.agent =
-                Some(Agent::enroll_with(&self.fleet, "harbour", &directory, &tables).await);
-        }
-        self.agent.as_ref().unwrap().backup().await
+    pub(super) async fn back_up(&mut self) -> u64 {
+        // A simulated backup takes no time, in which the leader could notify or prune.
+        tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+        let backup = self.fixture.backup().await;
+        self.history.push((backup.committed_ms, self.objects()));
+        backup.sequence
     }
 
-    async fn set_clocks_ahead(&mut self, hours: u64) {
-        let agent = self.agent.as_mut().unwrap();
-        agent.stop().await;
-        restart_ahead(&mut self.fleet, hours).await;
-        agent.set_clock_ahead(hours);
-        agent.start().await;
-    }
-
-    async fn restore(&mut self, arguments: &[&str], _: &Objects) {
-        let (kek, kubeconfig) = (self.kek(), self.server.kubeconfig("admin"));
-        let safety = self.fleet.scratch("safety");
-        let local =
-            ["--kek", text(&kek), "--kubeconfig", text(&kubeconfig), "--safety-dir", text(&safety)];
-        self.cli().json(&[arguments, &local].concat()).await;
+    /// Restarts the coordinator and the agent with their clocks this far ahead.
+    pub(super) async fn set_clocks_ahead(&mut self, hours: u64) {
+        restart_ahead(&mut self.fixture.fleet, hours).await;
+        self.fixture.advance_clock_hours(hours - std::mem::replace(&mut self.hours, hours));
+        self.start_agent();
     }
 }

@@ -4,6 +4,8 @@
 //! exactly the lost items, days later and after retention has run.
 
 mod clusters;
+mod random_history;
+mod two_weeks;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -15,8 +17,9 @@ use serde_json::{Value, json};
 use tests::wait::until_with_timeout;
 use tests::{Fleet, TestFleetSettings, text};
 
-use self::clusters::{Cluster, RealCluster, SimulatedCluster};
+use self::clusters::SimulatedCluster;
 use super::installation::recommended;
+use crate::agent::fixture::CLUSTER_NAME;
 use crate::monitoring::notifications::Receivers;
 
 /// The only settings that differ from the defaults.
@@ -48,8 +51,8 @@ struct OpenLoss {
     is_wanted: bool,
 }
 
-struct Month<C> {
-    cluster: C,
+struct Month {
+    cluster: SimulatedCluster,
     receivers: Receivers,
     random: fastrand::Rng,
     objects: Objects,
@@ -64,7 +67,7 @@ fn manifest(path: &str, value: &str) -> Value {
     let (group, kind, name) = (parts[0], parts[1], parts[parts.len() - 1]);
     let pod = json!({
         "metadata": {"labels": {"app": name}},
-        "spec": {"containers": [{"name": "app", "image": value}], "restartPolicy": "Always"},
+        "spec": {"containers": [{"name": "app", "image": value, "envFrom": [{"secretRef": {"name": name}}]}], "restartPolicy": "Always"},
     });
     let mut object = match kind {
         "Secret" => json!({"data": {"value": STANDARD.encode(value)}}),
@@ -102,6 +105,11 @@ fn value_of(object: &Value) -> Option<String> {
     value.as_str().map(str::to_owned)
 }
 
+/// Returns whether an event opens a finding, or confirms a routine one.
+fn is_new_finding(event: &Value) -> bool {
+    event["type"] == "finding.opened" || event["previous_severity"] == "info"
+}
+
 fn is_in(path: &str, namespace: &str) -> bool {
     path.split('/').nth(2) == Some(namespace)
 }
@@ -132,26 +140,30 @@ async fn start_fleet(receivers: &Receivers) -> Fleet {
     fleet
 }
 
-impl<C: Cluster> Month<C> {
+impl Month {
     fn word(&mut self) -> String {
         (0..12).map(|_| self.random.lowercase()).collect()
     }
 
-    async fn put(&mut self, path: String) {
+    fn put(&mut self, path: String) {
         let value = match path.split('/').nth(1) {
             Some("Namespace") => String::new(),
             Some("ConfigMap") => format!("{} {} {}", self.word(), self.word(), self.word()),
             _ => self.word(),
         };
-        self.cluster.put(&path, &value).await;
+        self.set(path, value);
+    }
+
+    fn set(&mut self, path: String, value: String) {
+        self.cluster.put(&path, &value);
         self.objects.insert(path, value);
     }
 
-    async fn deploy(&mut self, namespace: &str, components: &[&str]) {
-        self.put(format!("core/Namespace/{namespace}")).await;
+    fn deploy(&mut self, namespace: &str, components: &[&str]) {
+        self.put(format!("core/Namespace/{namespace}"));
         for name in components {
             for kind in ["core/ConfigMap", "core/Secret", "apps/Deployment"] {
-                self.put(format!("{kind}/{namespace}/{name}")).await;
+                self.put(format!("{kind}/{namespace}/{name}"));
             }
         }
     }
@@ -175,9 +187,9 @@ impl<C: Cluster> Month<C> {
             // A password that is rotated after an overwrite is a new value, which the restore replaces.
             let is_overwritten = self.losses.iter().any(|loss| loss.namespace == namespace);
             if self.objects.contains_key(&format!("core/Namespace/{namespace}")) {
-                self.put(format!("apps/Deployment/{namespace}/{rolled_out}")).await;
+                self.put(format!("apps/Deployment/{namespace}/{rolled_out}"));
                 if !is_overwritten && self.random.bool() {
-                    self.put(format!("core/Secret/{namespace}/{rotated}")).await;
+                    self.put(format!("core/Secret/{namespace}/{rotated}"));
                 }
             }
         }
@@ -185,19 +197,19 @@ impl<C: Cluster> Month<C> {
 
         let (run, preview) = (format!("ci-{}", self.word()), format!("preview-{}", self.word()));
         let size = self.random.usize(2..=COMPONENTS.len());
-        self.deploy(&run, &COMPONENTS[..size]).await;
+        self.deploy(&run, &COMPONENTS[..size]);
         let jobs: Vec<String> = (0..6).map(|_| self.word()).collect();
         let jobs = jobs
             .iter()
             .flat_map(|it| ["batch/Job", "core/Secret"].map(|kind| format!("{kind}/runners/{it}")));
         let jobs: Vec<String> = jobs.collect();
         for path in &jobs {
-            self.put(path.clone()).await;
+            self.put(path.clone());
         }
         self.cluster.back_up().await;
         self.delete_namespace(&run).await;
         for path in &jobs {
-            self.cluster.delete(path).await;
+            self.cluster.delete(path);
             self.objects.remove(path);
         }
         self.cluster.back_up().await;
@@ -208,7 +220,7 @@ impl<C: Cluster> Month<C> {
             if let Some(earlier) = earlier.map(|it| format!("preview-{it}")) {
                 self.delete_namespace(&earlier).await;
             }
-            self.deploy(&preview, &COMPONENTS[..3]).await;
+            self.deploy(&preview, &COMPONENTS[..3]);
             self.cluster.back_up().await;
         }
     }
@@ -216,8 +228,8 @@ impl<C: Cluster> Month<C> {
     /// Returns the cluster's messages that report a problem, each as its events.
     fn openings(&self) -> Vec<Vec<Value>> {
         let is_opening = |event: &Value| {
-            event["cluster"] == self.cluster.name()
-                && ["finding.opened", "cluster.unprotected"].iter().any(|it| event["type"] == *it)
+            event["cluster"] == CLUSTER_NAME
+                && (is_new_finding(event) || event["type"] == "cluster.unprotected")
         };
         let messages = self.receivers.messages("ops").into_iter();
         messages.filter(|events| events.iter().any(is_opening)).collect()
@@ -236,9 +248,11 @@ impl<C: Cluster> Month<C> {
             let mut lost = self.objects.clone();
             lost.retain(|path, _| is_in(path, namespace) && is_data(path));
             for path in lost.keys() {
-                self.put(path.clone()).await;
+                self.set(path.clone(), String::new());
             }
-            (lost, format!("in namespace {namespace} were overwritten at "))
+            self.cluster.back_up().await;
+            self.skip_hours(1).await;
+            (lost, format!("in namespace {namespace} were blanked at "))
         } else {
             (
                 self.delete_namespace(namespace).await,
@@ -251,17 +265,17 @@ impl<C: Cluster> Month<C> {
         self.notified += 1;
         let opened: Vec<&Value> = events
             .iter()
-            .filter(|it| it["type"] == "finding.opened" && it["cluster"] == self.cluster.name())
+            .filter(|it| is_new_finding(it) && it["cluster"] == CLUSTER_NAME)
             .collect();
         let [event] = opened[..] else { panic!("{accident:?} in {namespace}: {events:#?}") };
         let summary = event["details"]["summary"].as_str().unwrap();
-        assert!(summary.starts_with(self.cluster.name()) && summary.contains(&expected), "{event}");
+        assert!(summary.starts_with(CLUSTER_NAME) && summary.contains(&expected), "{event}");
         assert_eq!(event["severity"], "critical");
         let status = self.cluster.cli().json(&["status"]).await;
         let is_protected = status["clusters"][0]["verdict"]["protected"] == true;
         let has_overwrite = self.losses.iter().any(|it| it.command.ends_with("overwrite"));
         assert_eq!(is_protected, accident != Accident::Overwrite && !has_overwrite, "{status}");
-        assert_eq!(status["clusters_with_loss"], json!([self.cluster.name()]));
+        assert_eq!(status["clusters_with_loss"], json!([CLUSTER_NAME]));
         let command = recommended(event["details"]["remedy"].as_str().unwrap(), "restore");
         self.losses.push(OpenLoss { namespace, lost, command, last_good, due_day, is_wanted });
     }
@@ -273,14 +287,13 @@ impl<C: Cluster> Month<C> {
         self.lose(namespace, accident, due_day, true).await;
         if accident == Accident::DoubleDeletion {
             self.skip_hours(1).await;
-            self.deploy(namespace, &COMPONENTS[..4]).await;
+            self.deploy(namespace, &COMPONENTS[..4]);
             self.lose(namespace, accident, due_day, false).await;
         }
     }
 
     async fn restore(&mut self, loss: OpenLoss) {
-        let (cli, name, kek) =
-            (self.cluster.cli(), self.cluster.name().to_owned(), self.cluster.kek());
+        let (cli, name, kek) = (self.cluster.cli(), CLUSTER_NAME.to_owned(), self.cluster.kek());
         until_with_timeout(DEADLINE, "retention has pruned backups since the loss", async || {
             let list = cli.json(&["backup", "list", &name, "--limit", "0"]).await;
             let numbers =
@@ -298,15 +311,14 @@ impl<C: Cluster> Month<C> {
         read_objects(&target, &target, &mut restored);
         assert_eq!(restored, loss.lost, "{}", loss.command);
         if loss.is_wanted {
-            self.cluster.restore(&words, &restored).await;
+            restored.iter().for_each(|(path, value)| self.cluster.put(path, value));
             self.objects.extend(restored);
-            assert_eq!(self.cluster.objects().await, self.objects, "{}", loss.command);
             self.cluster.back_up().await;
         }
     }
 
     async fn run(
-        cluster: C,
+        cluster: SimulatedCluster,
         receivers: Receivers,
         seed: u64,
         days: u64,
@@ -316,9 +328,9 @@ impl<C: Cluster> Month<C> {
         let mut month =
             Self { cluster, receivers, random, objects, losses: Vec::new(), notified: 0, hours: 0 };
         for namespace in APPLICATIONS {
-            month.deploy(namespace, &COMPONENTS).await;
+            month.deploy(namespace, &COMPONENTS);
         }
-        month.deploy("runners", &[]).await;
+        month.deploy("runners", &[]);
         month.cluster.back_up().await;
         for day in 1..=days {
             // A stopped fleet accepts a jump of less than a day.
@@ -362,15 +374,4 @@ async fn month_in_the_life_notifies_and_undoes_only_accidents() {
     let receivers = Receivers::start().await;
     let cluster = SimulatedCluster::start(start_fleet(&receivers).await).await;
     Month::run(cluster, receivers, seed, 30, &accidents).await;
-}
-
-#[tests::second_tier]
-async fn week_in_a_real_cluster_notifies_and_undoes_only_accidents() {
-    let test = "week_in_a_real_cluster_notifies_and_undoes_only_accidents";
-    let receivers = Receivers::start().await;
-    let Some(cluster) = RealCluster::start(test, start_fleet(&receivers).await).await else {
-        return;
-    };
-    let accidents = [(1, Accident::DoubleDeletion), (2, Accident::Overwrite)];
-    Month::run(cluster, receivers, tests::seed::seed(), 6, &accidents).await;
 }

@@ -97,7 +97,7 @@ pub async fn round_trips<T>(what: &str, work: impl Future<Output = T>) -> (T, f6
 }
 
 /// Runs a test in a new simulation. `#[tests::simulated]` calls this.
-pub fn run(test: fn() -> LocalBoxFuture<'static, ()>) {
+pub fn run(test: impl FnOnce() -> LocalBoxFuture<'static, ()> + Send + 'static) {
     let name = std::thread::current().name().unwrap_or_default().to_owned();
     let mut seed = DefaultHasher::new();
     (name.rsplit("::").next(), std::env::var("STRONGROOM_SCENARIO_SEED").ok()).hash(&mut seed);
@@ -108,7 +108,7 @@ pub fn run(test: fn() -> LocalBoxFuture<'static, ()>) {
     }
 }
 
-fn simulate(seed: u64, test: fn() -> LocalBoxFuture<'static, ()>) {
+fn simulate(seed: u64, test: impl FnOnce() -> LocalBoxFuture<'static, ()>) {
     prepare_process();
     // On Linux, this affects only the calling thread. It fails if the priority is already lower.
     let _ = rustix::process::setpriority_process(None, NICENESS);

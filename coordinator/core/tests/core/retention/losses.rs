@@ -5,6 +5,7 @@ use coordinator_core::{
     ClearFinding, Command, FindingKey, FindingScope, LOSS_LEVEL, Loss, NotificationType,
     ObservedVerdict, RaiseFinding, RaiseLevel, RecordVerdicts, SetReceivers, State,
 };
+use proto_types::Level;
 use proto_types::Severity::{self, Critical, Info, Warning};
 
 use super::pruning::{admin, numbers, prune};
@@ -170,4 +171,37 @@ fn each_new_reason_of_a_verdict_is_notified() {
             vec![(NotificationType::ClusterUnprotected, 0, Critical); total]
         );
     }
+}
+
+#[test]
+fn invariant_b6_clearing_a_loss_keeps_the_largest_backup_from_level_11() {
+    for (level, is_kept) in [(10, false), (11, true)] {
+        let mut world = world();
+        if level > 10 {
+            world.ok(Command::RaiseLevel(RaiseLevel { to: Level::new(level) }));
+        }
+        back_up(&mut world, 24, 100);
+        let largest = *numbers(&world).last().unwrap();
+        for _ in 0..4 {
+            back_up(&mut world, 24, 80);
+        }
+        world.ok(raise(DELETION, largest + 3, Info, true));
+        admin(&mut world, "ann", clear(DELETION, largest + 3));
+        prune(&mut world);
+        assert_eq!(numbers(&world).contains(&largest), is_kept, "level {level}");
+        assert_eq!(world.state.downgraded_for(10).unwrap().level(), LOSS_LEVEL);
+    }
+}
+
+#[test]
+fn invariant_b6_confirmed_losses_stay_within_their_limit() {
+    let mut world = world();
+    world.ok(Command::RaiseLevel(RaiseLevel { to: Level::NEWEST }));
+    for id in 2..=100 {
+        back_up(&mut world, 0, 7);
+        world.ok(raise(DELETION, id, Info, true));
+        world.ok(raise(DELETION, id, Warning, false));
+    }
+    assert_eq!(world.state.findings().count(), LOSSES_MAX);
+    assert!(after_days(&mut world, 40).starts_with(&Vec::from_iter(1..100)));
 }

@@ -14,6 +14,7 @@ use futures::future::join_all;
 use futures::{StreamExt, stream};
 use serde_json::{Value, json};
 
+use super::claim_users::{ClaimUsers, irreplaceable_pods, is_irreplaceable};
 use super::volume_steps::{StepFailure, step_failure};
 use super::writer::{KubeObjectWriter, merge_patch_request};
 use super::{ObjectResult, POLL_INTERVAL, PlanExecutor};
@@ -22,8 +23,7 @@ use crate::objects::json_fields::text;
 use crate::objects::name::{KindName, ObjectName};
 use crate::objects::normalize;
 use crate::restore::plan::{LiveObject, PlannedObject};
-use crate::restore::planner::volumes::claim_users::{ClaimUsers, is_irreplaceable};
-use crate::restore::planner::volumes::detached_claims::irreplaceable_pods;
+
 use crate::restore::rules::{reclaim, volume};
 use crate::restore::volume_plan::volume_name;
 
@@ -244,7 +244,11 @@ impl PlanExecutor<'_> {
         successor.target = Default::default();
         let begun = Instant::now();
         let mut result = self.send_object(&successor).await;
-        while result.note.contains(QUOTA_MESSAGE) && begun.elapsed() < QUOTA_DEADLINE {
+        // A quota may still count the deleted PVC.
+        let is_denied = |it: &ObjectResult| {
+            it.failure.as_ref().is_some_and(|it| it.reason == FailureReason::Denied)
+        };
+        while is_denied(&result) && begun.elapsed() < QUOTA_DEADLINE {
             tokio::time::sleep(POD_INTERVAL).await;
             result = self.send_object(&successor).await;
         }

@@ -3,6 +3,7 @@
 
 pub(crate) mod admission;
 mod claim_swap;
+pub(crate) mod claim_users;
 pub(crate) mod compare;
 mod crd_validation;
 mod create;
@@ -49,9 +50,9 @@ use self::rejections::{classify, describe_failure, explain, is_immutable};
 use super::plan::{DeletionTime, KubePlan, PlannedObject, served};
 
 use self::validation::{PlainDataResults, Prediction};
-pub(super) use self::volume_steps::VolumeResults;
 use self::withheld::MissingObjects;
 use self::writer::KubeObjectWriter;
+use super::volume_plan::VolumeResults;
 use crate::api::kinds::{ServedKind, ServedKinds};
 use crate::api::{ApiFailure, KubeApi};
 use crate::objects::name::ObjectName;
@@ -125,6 +126,7 @@ pub(super) async fn apply(
                 let (work, object) = (&work, &plan.objects[index]);
                 let missing = missing.as_ref().filter(|_| object.action.writes());
                 let withheld = missing.and_then(|missing| missing.withhold(object));
+                let withheld = withheld.or_else(|| work.withhold_restart(object));
                 async move {
                     let done = match withheld {
                         Some(result) => result,

@@ -11,10 +11,10 @@ use serde_json::Value;
 use super::rejections::describe_failure;
 use super::{MAX_CONCURRENT_WRITES, ObjectResult, PlanExecutor};
 use crate::api::ApiFailure;
+use crate::objects::autoscaler;
 use crate::objects::json_fields::text;
 use crate::objects::name::{KindName, ObjectName};
-use crate::restore::consequences::ownership::OwnershipGraph;
-use crate::restore::consequences::scale_down::{claim_prefixes, ordinal, ordinals};
+use crate::objects::stateful_set::{claim_prefixes, ordinal, ordinals};
 use crate::restore::rules::{decide, order, reclaim};
 use crate::restore::volume_plan::VolumeStep;
 
@@ -35,6 +35,7 @@ impl PlanExecutor<'_> {
         let steps = self.plan.volumes.steps.values().filter(|it| it.puts_back && !self.dry_run);
         let steps: Vec<&VolumeStep> = steps.filter(|it| is_restored(&it.claim)).collect();
         let graph = self.plan.survey(&steps.iter().map(|it| it.claim.clone()).collect()).await;
+        let terminating: Vec<&ObjectName> = graph.terminating().collect();
         let mut sets = BTreeMap::new();
         for namespace in BTreeSet::from_iter(steps.iter().map(|it| it.claim.namespace.as_deref())) {
             sets.insert(
@@ -48,7 +49,9 @@ impl PlanExecutor<'_> {
                 let claim =
                     self.wait_until_bound(&step.claim, &step.volume).await.unwrap_or_default();
                 let doubt = match sets {
-                    Ok(sets) => self.doubt((&step.claim, &claim), sets, &graph, is_unchanged).await,
+                    Ok(sets) => {
+                        self.doubt((&step.claim, &claim), sets, &terminating, is_unchanged).await
+                    }
                     Err(failure) => Some(describe_failure(failure)),
                 };
                 let decide = |live: &Value| {
@@ -81,13 +84,13 @@ impl PlanExecutor<'_> {
         &self,
         (name, claim): (&ObjectName, &Value),
         sets: &[Value],
-        graph: &OwnershipGraph,
+        terminating: &[&ObjectName],
         is_unchanged: impl Fn(&ObjectName) -> bool,
     ) -> Option<String> {
         let is_other = |it: &&ObjectName| {
             it.namespace == name.namespace && !decide::is_pod(it) && !decide::is_claim(it)
         };
-        if let Some(other) = graph.terminating().find(is_other) {
+        if let Some(other) = terminating.iter().copied().find(is_other) {
             return Some(format!("{other} is still being deleted"));
         }
         let set = sets
@@ -99,6 +102,22 @@ impl PlanExecutor<'_> {
                 "the StatefulSet {} has no replica {ordinal}",
                 text(&set["metadata"]["name"])
             ));
+        }
+        if let Some((set, ordinal)) = set.filter(|it| {
+            it.0["spec"]["persistentVolumeClaimRetentionPolicy"]["whenScaled"] == "Delete"
+        }) {
+            let kind = KindName::new("autoscaling", "HorizontalPodAutoscaler");
+            let autoscalers = self.plan.list_live(&kind, name.namespace.as_deref()).await;
+            let may_remove = |it: &Value| {
+                autoscaler::scaling(&ObjectName { kind: kind.clone(), ..name.clone() }, it)
+                    .is_some_and(|(target, least, _)| {
+                        target.name == set["metadata"]["name"]
+                            && ordinals(set).start + least <= ordinal
+                    })
+            };
+            if !autoscalers.is_ok_and(|all| !all.iter().any(may_remove)) {
+                return Some(format!("an autoscaler may remove replica {ordinal}"));
+            }
         }
         let users = || set.map(|it| it.0).into_iter().chain([claim]);
         let mut owners =

@@ -1,22 +1,25 @@
 //! Retains and reserves existing volumes, and puts their reclaim policies back.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use ::kube::api::{Patch, PatchParams, Request};
-use backup::restore::{Failure, FailureReason, ItemOutcome, ItemReport, TargetReport};
+use backup::restore::{
+    Failure, FailureReason, ItemOutcome, ItemReport, RestoreAction, TargetReport,
+};
 use futures::{StreamExt, stream};
 use proto_types::lock;
 use serde_json::Value;
 
 use super::rejections::{classify, describe_failure};
 use super::writer::CONFLICTS_MAX;
-use super::{MAX_CONCURRENT_WRITES, POLL_INTERVAL, PlanExecutor};
+use super::{MAX_CONCURRENT_WRITES, ObjectResult, POLL_INTERVAL, PlanExecutor};
 use crate::api::ApiFailure;
 use crate::objects::name::ObjectName;
-
+use crate::restore::plan::PlannedObject;
+use crate::restore::rules::decide;
 use crate::restore::rules::reclaim::{self, VolumePatch};
-use crate::restore::volume_plan::{VolumeStep, volume_name};
+use crate::restore::volume_plan::{VolumeResults, VolumeStep, volume_name};
 
 /// The field manager of these patches. Unlike the restore's own, it keeps its fields.
 const MANAGER: &str = "strongroom-volumes";
@@ -28,14 +31,6 @@ pub(super) type StepFailure = (Failure, String);
 
 pub(super) fn step_failure(action: &str, failure: &ApiFailure) -> StepFailure {
     (classify(failure), format!("cannot {action}: {}", describe_failure(failure)))
-}
-
-#[derive(Default)]
-pub(crate) struct VolumeResults {
-    /// The notes and the failure of each changed volume, by name.
-    changes: BTreeMap<String, (Vec<String>, Option<Failure>)>,
-    /// The volumes that were read back with the policy `Retain`.
-    pub(crate) retained: BTreeSet<String>,
 }
 
 impl VolumeResults {
@@ -197,6 +192,25 @@ impl PlanExecutor<'_> {
             }
         });
         rescued.await;
+    }
+
+    /// Returns the result for an object that is not overwritten, because its pods may be all that keeps
+    /// a volume that could not be retained.
+    pub(super) fn withhold_restart(&self, object: &PlannedObject) -> Option<ObjectResult> {
+        if self.dry_run
+            || object.action != RestoreAction::Overwrite
+            || !decide::may_run_pods(&object.name)
+        {
+            return None;
+        }
+        let (volume, _) = self.plan.volumes.endangered.iter().find(|(volume, claim)| {
+            claim.namespace == object.name.namespace
+                && !lock(&self.volumes).retained.contains(*volume)
+        })?;
+        let step = format!("have the volume {volume} set to Retain");
+        let note =
+            format!("withheld because a restart of its pods could erase the volume {volume}");
+        Some(ObjectResult::failed(FailureReason::Blocked.with_step(step), note))
     }
 
     /// Waits until a PVC is bound to this volume, and returns it.

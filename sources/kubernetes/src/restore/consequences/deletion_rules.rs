@@ -181,7 +181,19 @@ impl<'a> DeletionRules<'a> {
             let user = users.find(|user| !deleted.contains_key(*user) && !decide::is_rbac(name))?;
             Some(format!("{user} remains, and may use it"))
         };
-        self.graph.obstacle(name).or_else(|| self.graph.operator_obstacle(name)).or_else(user)
+        let holder = || {
+            let mut claims =
+                self.graph.claims_in(&name.namespace).filter(|_| decide::may_run_pods(name));
+            let claim = claims.find(|claim| self.graph.is_terminating(claim))?;
+            Some(format!(
+                "its pods may be all that keeps the volume of {claim}, which is being deleted"
+            ))
+        };
+        self.graph
+            .obstacle(name)
+            .or_else(|| self.graph.operator_obstacle(name))
+            .or_else(user)
+            .or_else(holder)
     }
 
     /// Returns whether an object must not be deleted as a consequence of deleting `root`.
@@ -196,7 +208,7 @@ impl<'a> DeletionRules<'a> {
         if kept.contains_key(name) || self.planned.contains(name) || pinned.contains(name) {
             return true;
         }
-        if names.contains(name) || self.graph.is_terminating(name) {
+        if names.contains(name) || self.graph.is_terminating(name) && !decide::is_claim(name) {
             return false;
         }
         match self.graph.is_expendable(name) {

@@ -24,6 +24,7 @@ use self::ownership::{OwnershipGraph, may_be_dependent};
 use self::scaled_sets::ScaledSets;
 use super::apply::rejections::describe_failure;
 use super::apply::related_objects;
+use super::plan::join_names;
 use super::plan::{ActionGround, DeletionTime, KubePlan, PlannedDeletion, PrunedObject};
 use super::planner::own_permissions::CallerIdentity;
 use super::rules::decide;
@@ -33,8 +34,6 @@ use crate::api::list::{ListSelector, Lister};
 use crate::objects::name::{KindName, ObjectName};
 
 const MAX_CONCURRENT_GETS: usize = 16;
-/// Maximum number of objects that a reason names.
-const NAMES_MAX: usize = 10;
 
 /// How to handle a write after which the cluster would delete volumes or fields.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,15 +64,6 @@ struct DataLoss {
     pruned: Vec<PrunedObject>,
     /// Lists every loss, if the description is shortened.
     warnings: Vec<String>,
-}
-
-/// Joins names for a reason.
-pub(crate) fn join_names<T: ToString>(names: impl IntoIterator<Item = T>) -> String {
-    let names: Vec<String> = names.into_iter().map(|name| name.to_string()).collect();
-    match names.len().saturating_sub(NAMES_MAX) {
-        0 => names.join(", "),
-        more => format!("{} and {more} more", names[..NAMES_MAX].join(", ")),
-    }
 }
 
 impl KubePlan {

@@ -17,7 +17,7 @@ use crate::objects::json_fields::{elements, text};
 use crate::objects::name::{KindName, ObjectName};
 use crate::objects::operator_rules::BUILT_IN;
 use crate::objects::references::{self, Reference};
-use crate::objects::{generated, rollout, terminating};
+use crate::objects::{generated, rollout, stateful_set, terminating};
 use crate::restore::plan::PlannedDeletion;
 use crate::restore::rules::decide;
 
@@ -62,7 +62,7 @@ pub(crate) struct OwnershipNode {
     labels: Value,
     /// The labels of a workload's pods, or the selector of a Service.
     pod_labels: Value,
-    /// For a StatefulSet whose PVCs are deleted with it, see [`scale_down::claim_prefixes`].
+    /// For a StatefulSet whose PVCs are deleted with it, see [`stateful_set::claim_prefixes`].
     claim_prefixes: Vec<String>,
     /// The kind that a CRD defines, if its content was read.
     defined: Option<KindName>,
@@ -106,7 +106,9 @@ impl OwnershipNode {
             references: references::of(name, object),
             labels: metadata["labels"].clone(),
             pod_labels: pod_labels.clone(),
-            claim_prefixes: scale_down::claim_prefixes(object).filter(|_| deletes_claims).collect(),
+            claim_prefixes: stateful_set::claim_prefixes(object)
+                .filter(|_| deletes_claims)
+                .collect(),
             defined: terminating::crd_kind(name, object),
             endpoints: generated::endpoints_of(name, object),
         }
@@ -300,7 +302,7 @@ impl OwnershipGraph {
             // The controller may not have added its owner references yet.
             let claims = claims.filter(|_| !node.claim_prefixes.is_empty()).into_iter().flatten();
             let claims =
-                claims.filter(|it| scale_down::ordinal(&it.name, &node.claim_prefixes).is_some());
+                claims.filter(|it| stateful_set::ordinal(&it.name, &node.claim_prefixes).is_some());
             self.dependents.get(&node.uid).into_iter().flatten().chain(endpoints).chain(claims)
         })
     }

@@ -1,38 +1,20 @@
 //! Finds the PVCs that a StatefulSet's retention policy or its operator deletes after a write.
 
-use std::ops::Range;
-
 use serde_json::Value;
 
 use super::scaled_sets::{Scaling, WriteEffect};
 use super::{DataLoss, join_names};
 use crate::api::ApiFailure;
 use crate::api::list::{ListSelector, Lister};
-use crate::objects::json_fields::{controller, elements, text};
+use crate::objects::json_fields::{controller, text};
 use crate::objects::name::{KindName, ObjectName};
+use crate::objects::stateful_set::{claim_prefixes, ordinal, ordinals};
 use crate::restore::apply::rejections::describe_failure;
 use crate::restore::plan::KubePlan;
 
 /// Returns a field of the retention policy, such as `whenScaled`.
 pub(super) fn retention<'a>(set: &'a Value, field: &str) -> Option<&'a str> {
     set["spec"]["persistentVolumeClaimRetentionPolicy"][field].as_str()
-}
-
-/// Returns the names of a StatefulSet's PVCs, without the ordinal at the end.
-pub(crate) fn claim_prefixes(set: &Value) -> impl Iterator<Item = String> {
-    let templates = elements(&set["spec"]["volumeClaimTemplates"]).iter();
-    templates
-        .map(|it| format!("{}-{}-", text(&it["metadata"]["name"]), text(&set["metadata"]["name"])))
-}
-
-/// Returns the ordinal of a PVC with one of these prefixes.
-pub(crate) fn ordinal(claim: &str, prefixes: &[String]) -> Option<u64> {
-    prefixes.iter().find_map(|prefix| claim.strip_prefix(prefix)?.parse().ok())
-}
-
-pub(crate) fn ordinals(set: &Value) -> Range<u64> {
-    let start = set["spec"]["ordinals"]["start"].as_u64().unwrap_or(0);
-    start..start + set["spec"]["replicas"].as_u64().unwrap_or(1)
 }
 
 /// Returns the PVCs that may be deleted in response to a write.

@@ -8,9 +8,9 @@ use serde_json::{Value, json};
 
 use super::join_names;
 use super::ownership::{OwnershipGraph, OwnershipNode};
-use super::scale_down::{claim_prefixes, ordinal};
 use crate::objects::autoscaler;
 use crate::objects::name::ObjectName;
+use crate::objects::stateful_set::{claim_prefixes, ordinal};
 use crate::restore::plan::{KubePlan, PlannedObject};
 use crate::restore::planner::selection::read_backed_up;
 use crate::restore::rules::{decide, order};

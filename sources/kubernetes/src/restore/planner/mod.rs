@@ -65,8 +65,7 @@ pub(super) async fn plan(
     plan.is_for_team = options.is_for_team();
 
     // Determine the objects.
-    let siblings =
-        selection::load(&mut plan, backup, options, (chosen, &verified), &identity).await?;
+    let added = selection::load(&mut plan, backup, options, (chosen, &verified), &identity).await?;
     add_implied_objects(&mut plan, backup, options, &identity).await?;
     let defined: HashSet<KindName> = plan.objects.iter().filter_map(definition).collect();
     comparison::resolve_kinds(&mut plan, &defined);
@@ -77,12 +76,13 @@ pub(super) async fn plan(
     let classes = storage_classes::adapt(api, options, objects).await;
     // An impersonated account cannot read volumes.
     let live_volumes = volumes::free_claims(&own, kinds, objects).await;
+    volumes::workload_claims::keep_rescuable(objects, &added.used, &live_volumes);
     let snapshots = volume_snapshots::plan_snapshots(api, kinds, objects).await;
 
     // Decide their actions, and their order.
     comparison::compare(&mut plan, options).await?;
     apply_guards(&mut plan, backup, options, &identity, &snapshots).await?;
-    volumes::rescue::plan(&mut plan, (&own, options), live_volumes, siblings).await;
+    volumes::rescue::plan(&mut plan, (&own, options), live_volumes, added.siblings).await;
     plan.warnings.extend(classes.warnings(&plan.objects, options));
     drop_unneeded_dependencies(&mut plan);
     plan.warnings.extend(adapt::warnings(&plan.objects, options));

@@ -12,7 +12,7 @@ use super::adapt::ObjectAdapter;
 use super::copies::NamespaceMapper;
 use super::helm_release::ReleaseCompanions;
 use super::neuvector_secret::VerifiedStoreSecret;
-use super::volumes::volume_snapshots;
+use super::volumes::{volume_snapshots, workload_claims};
 use super::{ClusterIdentity, dependencies, finished_runs, volumes};
 use crate::config::select::{is_harmful_kind, is_mirror_kind, names_kind};
 use crate::objects::name::ObjectName;
@@ -25,15 +25,22 @@ use crate::restore::plan::{
 use crate::restore::rules::{assigned_fields, decide, order, volume};
 use crate::restore::{KubeOptions, KubeRestoreError};
 
-/// Fills the plan with the chosen objects and their dependencies, sorted by name. Returns the
-/// PVCs that stay in it only if they share a workload with a replaced one.
+/// The PVCs that were loaded without being selected.
+pub(super) struct AddedClaims {
+    /// Those that a selected workload uses.
+    pub(super) used: BTreeSet<ObjectName>,
+    /// Those that may share a workload with a replaced one.
+    pub(super) siblings: BTreeSet<ObjectName>,
+}
+
+/// Fills the plan with the chosen objects and their dependencies, sorted by name.
 pub(super) async fn load(
     plan: &mut KubePlan,
     backup: &OpenedBackup,
     options: &KubeOptions,
     (chosen, verified): (Vec<SelectedObject>, &[VerifiedStoreSecret]),
     identity: &ClusterIdentity,
-) -> Result<BTreeSet<ObjectName>, KubeRestoreError> {
+) -> Result<AddedClaims, KubeRestoreError> {
     // For an unidentified cluster, assume the case in which each step changes less.
     let is_other = !identity.is_same;
     let moves = NamespaceMapper::find(&plan.api, &options.namespaces, identity.is_other).await?;
@@ -46,6 +53,7 @@ pub(super) async fn load(
     let (claims, omitted) =
         ReleaseCompanions::of(options, &plan.kinds, &objects).select(backup, options, &objects);
     objects.extend(read(backup, options, claims, &[], &mut adapter, is_other).await?);
+
     let siblings = volumes::sibling_claims(backup, options, &objects);
     let sibling_names = siblings.iter().map(|it| it.name.clone()).collect();
     objects.extend(read(backup, options, siblings, &[], &mut adapter, is_other).await?);
@@ -55,6 +63,10 @@ pub(super) async fn load(
     objects.extend(read(backup, options, of_snapshots, &[], &mut adapter, is_other).await?);
     let needed = dependencies::cluster_dependencies(backup, options, &objects);
     objects.extend(read(backup, options, needed, &[], &mut adapter, is_other).await?);
+    // These are kept only if their volumes exist, so they need no dependencies.
+    let claims = workload_claims::select(backup, options, &objects).await?;
+    let used = claims.iter().map(|it| it.name.clone()).collect();
+    objects.extend(read(backup, options, claims, &[], &mut adapter, is_other).await?);
     objects.sort_by(|a, b| (&a.name, a.is_dependency).cmp(&(&b.name, b.is_dependency)));
     objects.dedup_by(|later, first| later.is_dependency && later.name == first.name);
     if let Some(pair) = objects.windows(2).find(|pair| pair[0].name == pair[1].name) {
@@ -66,7 +78,7 @@ pub(super) async fn load(
         plan.warnings
             .push("--reattach-volumes has no effect, because no PVC is selected".to_owned());
     }
-    Ok(sibling_names)
+    Ok(AddedClaims { used, siblings: sibling_names })
 }
 
 /// Returns the selected items, their namespaces and the CRDs of their API groups.

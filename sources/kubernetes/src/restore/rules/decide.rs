@@ -49,6 +49,13 @@ const BUILTIN_FINALIZERS: [&str; 4] = [
     "service.kubernetes.io/load-balancer-cleanup",
 ];
 
+/// Returns whether pods may be replaced or deleted when this object is.
+pub(crate) fn may_run_pods(name: &ObjectName) -> bool {
+    is_pod(name)
+        || name.kind.is_extension()
+        || ["apps", "batch"].contains(&name.kind.group.as_str())
+}
+
 /// Returns why an object must never be deleted, or `None` if it may be. Objects that contain other
 /// objects or data may not.
 pub(crate) fn deletion_obstacle(kind: &KindName, live: &Value) -> Option<String> {

@@ -25,7 +25,7 @@ use super::keys::ConsulKeyFile;
 use super::{KIND, snapshot};
 
 /// A Consul restore target. Unset options default to the values recorded in the backup.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct ConsulTarget {
     /// Address of a Consul server or agent.
     pub address: Option<String>,

@@ -306,3 +306,72 @@ async fn kubernetes_volumes_of_removed_replicas_are_rescued_for_good() {
     };
     simulation.run(test).await;
 }
+
+#[tests::second_tier]
+async fn kubernetes_volumes_that_are_not_selected_survive_a_restart_of_their_pods() {
+    let Some(shell) =
+        start_cluster("kubernetes_volumes_that_are_not_selected_survive_a_restart_of_their_pods")
+            .await
+    else {
+        return;
+    };
+    let simulation = simulate(&shell);
+    let user = User::new(&shell, &simulation, "chat", "delete");
+    let test = async {
+        user.script(
+            "RETENTION=', persistentVolumeClaimRetentionPolicy: {whenScaled: Delete}' deploy",
+        )
+        .await;
+        user.script("backup").await;
+        let intact = simulation.intact_volumes();
+        user.script("k label sts db edited=yes; k delete pvc --all --wait=false").await;
+        user.script("restore --backup 1 sts/db -n $NS --on-conflict overwrite --exclude pvc").await;
+        user.stop_pods("k delete pod --all").await;
+        assert_eq!(&intact - &simulation.intact_volumes(), [].into());
+
+        // An autoscaler may remove the second replica as soon as it has its volumes again.
+        user.script("k autoscale sts db --min 1 --max 2; restore --backup 1 -n $NS --on-conflict overwrite --reattach-volumes").await;
+        let policy = |claim: &str| {
+            format!(
+                "kubectl get pv $(volume_of {claim}) -o 'jsonpath={{..persistentVolumeReclaimPolicy}}'"
+            )
+        };
+        assert_eq!(
+            [user.script(&policy("data-db-0")).await, user.script(&policy("data-db-1")).await],
+            ["Delete", "Retain"]
+        );
+    };
+    simulation.run(test).await;
+}
+
+#[tests::second_tier]
+async fn kubernetes_workload_returns_with_its_volumes_and_keeps_them() {
+    let test = "kubernetes_workload_returns_with_its_volumes_and_keeps_them";
+    let Some(shell) = start_cluster(test).await else { return };
+    let simulation = simulate(&shell);
+    let mut user = User::new(&shell, &simulation, "mail", "retain");
+    let test = async {
+        user.script("deploy; operate; backup").await;
+        let volumes = user.volumes().await;
+        user.script("kubectl delete namespace $NS").await;
+        user.script("restore --backup 1 sts/db widget/search -n $NS").await;
+        assert_eq!(user.volumes().await, volumes);
+
+        // The pods are all that keeps these volumes, so an undo leaves them.
+        let intact = simulation.intact_volumes();
+        user.script(r#"kubectl patch pv $(k get pvc -o 'jsonpath={..volumeName}') -p '{"spec": {"persistentVolumeReclaimPolicy": "Delete"}}'"#).await;
+        user.script("k delete pvc --all --wait=false").await;
+        user.run("undo").await;
+        assert_eq!(user.inventory().await, intact);
+
+        // So does a user who may not retain them.
+        user.script("as_tenant; grant pods; grant persistentvolumeclaims; grant statefulsets.apps; k label sts db edited=yes").await;
+        let command = "restore --backup 1 sts/db -n $NS --on-conflict overwrite --kubeconfig $NS.kubeconfig --into-cluster test";
+        user.run(command).await.assert_reasons(&[Blocked]);
+        assert_eq!(
+            user.script("k get sts db -o 'jsonpath={.metadata.labels.edited}'").await,
+            "yes"
+        );
+    };
+    simulation.run(test).await;
+}

@@ -7,14 +7,14 @@ use backup::restore::{Failure, FailureReason, RestoreAction};
 use serde_json::Value;
 
 use super::LiveVolumes;
-use super::claim_users::{ClaimUsers, is_irreplaceable, pod_names};
 use crate::api::ApiFailure;
 use crate::objects::json_fields::elements;
 use crate::objects::name::ObjectName;
 use crate::restore::KubeOptions;
+use crate::restore::apply::claim_users::is_irreplaceable;
+use crate::restore::apply::claim_users::{ClaimUsers, irreplaceable_pods, pod_names};
 use crate::restore::apply::rejections::{classify, describe_failure};
-use crate::restore::consequences::join_names;
-use crate::restore::plan::{ActionGround, KubePlan, LiveObject, PlannedObject};
+use crate::restore::plan::{ActionGround, KubePlan, LiveObject, PlannedObject, join_names};
 use crate::restore::rules::decide;
 
 /// How a live PVC relates to the volume that it has in the backup.
@@ -35,19 +35,6 @@ pub(super) struct DetachedClaims<'a> {
     /// The live PVCs, as the server returned them.
     pub(super) live: BTreeMap<usize, &'a Value>,
     pub(super) users: Result<ClaimUsers, ApiFailure>,
-}
-
-/// Returns the failure for pods that must not be deleted.
-pub(crate) fn irreplaceable_pods<'a>(
-    pods: impl Iterator<Item = &'a Value>,
-) -> Option<(Failure, String)> {
-    let names = Some(pod_names(pods.filter(is_irreplaceable))).filter(|it| !it.is_empty())?;
-    let names = join_names(names);
-    let step = format!("delete these pods yourself, and create them again afterward: {names}");
-    Some((
-        FailureReason::Blocked.with_step(step),
-        format!("no controller would recreate these pods: {names}"),
-    ))
 }
 
 /// Returns the PVCs of the workloads that use `first`, or another PVC that is replaced with it.

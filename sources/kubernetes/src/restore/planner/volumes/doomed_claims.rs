@@ -2,12 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use backup::restore::RestoreAction;
+use futures::{StreamExt, stream};
+
+use super::MAX_CONCURRENT_LOOKUPS;
 use crate::api::kinds::name_of;
 use crate::objects::name::{KindName, ObjectName};
+use crate::objects::stateful_set::{claim_prefixes, ordinal};
 use crate::objects::terminating;
 use crate::restore::KubeOptions;
 use crate::restore::apply::rejections::describe_failure;
-use crate::restore::consequences::scale_down::{claim_prefixes, ordinal};
 use crate::restore::plan::{KubePlan, PlannedObject};
 use crate::restore::rules::{decide, order};
 
@@ -34,6 +38,7 @@ pub(super) async fn find(
         with_terminating_owner(plan, live_owners).await.into_keys().map(|claim| (claim, None)),
     );
     let owned = with_terminating_owner(plan, |it| it.backup.owners.clone()).await;
+    doomed.extend(released_by_writes(plan).await.into_iter().map(|claim| (claim, None)));
     doomed.extend(owned.into_iter().map(|(claim, owner)| (claim, Some(owner))));
 
     // People also make a copy to get around a namespace that is stuck.
@@ -90,6 +95,28 @@ pub(super) async fn find(
         )
     }));
     doomed
+}
+
+/// Returns the terminating PVCs, selected or not, in the namespaces in which the restore may change
+/// existing objects. Such a change can restart the pod that still holds one of them.
+async fn released_by_writes(plan: &KubePlan) -> Vec<ObjectName> {
+    let may_change = |it: &&PlannedObject| {
+        it.target.uid.is_some()
+            && !matches!(it.action, RestoreAction::Unchanged | RestoreAction::Skip)
+    };
+    let namespaces: BTreeSet<&str> = plan
+        .objects
+        .iter()
+        .filter(may_change)
+        .filter_map(|it| it.name.namespace.as_deref())
+        .collect();
+    let kind = KindName::new("", "PersistentVolumeClaim");
+    let lists = stream::iter(namespaces)
+        .map(|it| plan.list_live(&kind, Some(it)))
+        .buffer_unordered(MAX_CONCURRENT_LOOKUPS);
+    let claims = lists.collect::<Vec<_>>().await.into_iter().flatten().flatten();
+    let claims = claims.filter(|it| terminating::deletion_timestamp(it).is_some());
+    claims.filter_map(|it| name_of(plan.kinds.get(&kind)?, &it)).collect()
 }
 
 /// Returns the planned PVCs with a direct or indirect owner that is terminating, even if that is not

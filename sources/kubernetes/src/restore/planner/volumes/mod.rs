@@ -2,12 +2,12 @@
 //! and a PVC whose volume is missing stays pending forever.
 
 pub(crate) mod bound_volumes;
-pub(crate) mod claim_users;
 pub(crate) mod detached_claims;
 mod doomed_claims;
 pub(crate) mod rescue;
 pub(crate) mod storage_classes;
 pub(crate) mod volume_snapshots;
+pub(crate) mod workload_claims;
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;

@@ -7,14 +7,13 @@ use std::sync::Arc;
 use backup::restore::{FailureReason, RestoreAction};
 use serde_json::Value;
 
-use super::claim_users::ClaimUsers;
 use super::detached_claims::DetachedClaims;
 use super::{LiveVolumes, doomed_claims};
-
 use crate::api::{ApiFailure, KubeApi};
 use crate::objects::name::ObjectName;
 use crate::objects::{normalize, terminating};
 use crate::restore::KubeOptions;
+use crate::restore::apply::claim_users::ClaimUsers;
 use crate::restore::plan::{ActionGround, KubePlan, PlannedObject};
 use crate::restore::rules::{assigned_fields, decide, reclaim, volume};
 use crate::restore::volume_plan::{VolumeStep, volume_name};
@@ -147,7 +146,7 @@ impl VolumeRole {
         let live = match volumes.get(&name) {
             Some(Ok(live)) if reclaim::other_claim(live, &self.claim).is_none() => live,
             Some(Err(failure)) if self.is_doomed && *failure != ApiFailure::NotFound => {
-                plan.volumes.endangered.insert(name);
+                plan.volumes.endangered.insert(name, self.claim);
                 return;
             }
             _ => return,
@@ -156,7 +155,7 @@ impl VolumeRole {
         let mut retained = live.clone();
         retention.iter().for_each(|(patch, _)| json_patch::merge(&mut retained, patch));
         if self.is_doomed && !reclaim::is_retained(live) {
-            plan.volumes.endangered.insert(name.clone());
+            plan.volumes.endangered.insert(name.clone(), self.claim.clone());
         }
         let attaches = self.attaches && terminating::deletion_timestamp(live).is_none();
         let reservation =

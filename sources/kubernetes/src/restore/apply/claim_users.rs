@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use backup::restore::{Failure, FailureReason};
 use serde_json::Value;
 
 use crate::api::ApiFailure;
 use crate::objects::json_fields::{controller, elements, text};
 use crate::objects::name::KindName;
-use crate::restore::consequences::scale_down::{claim_prefixes, ordinal};
-use crate::restore::plan::KubePlan;
+use crate::objects::stateful_set::{claim_prefixes, ordinal};
+use crate::restore::plan::{KubePlan, join_names};
 
 /// The pods and workloads of one namespace.
 #[derive(Default)]
@@ -73,4 +74,17 @@ impl ClaimUsers {
         }
         sets.into_values().collect()
     }
+}
+
+/// Returns the failure for pods that must not be deleted.
+pub(crate) fn irreplaceable_pods<'a>(
+    pods: impl Iterator<Item = &'a Value>,
+) -> Option<(Failure, String)> {
+    let names = Some(pod_names(pods.filter(is_irreplaceable))).filter(|it| !it.is_empty())?;
+    let names = join_names(names);
+    let step = format!("delete these pods yourself, and create them again afterward: {names}");
+    Some((
+        FailureReason::Blocked.with_step(step),
+        format!("no controller would recreate these pods: {names}"),
+    ))
 }

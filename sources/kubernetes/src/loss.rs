@@ -3,13 +3,19 @@
 
 use std::collections::BTreeMap;
 
-use backup::source::loss::{Comparison, Damage, GroupScope, Groups, LossRules, compare};
+use backup::source::loss::{
+    Comparison, Damage, GroupScope, Groups, LossRules, ObjectRole, ObjectRules, compare,
+};
 use backup::source::loss_scope::ItemPlace;
 use bundle::{Item, ItemKind};
 use serde::Deserialize;
+use serde_json::Value;
 
+use crate::KindCatalog;
 use crate::config::select::is_omitted_path;
 use crate::objects::name::ObjectName;
+use crate::objects::{json_fields, normalize, requirements};
+use crate::restore::rules::{assigned_fields, order};
 
 pub(crate) const RULES: LossRules = LossRules {
     comparison,
@@ -19,8 +25,30 @@ pub(crate) const RULES: LossRules = LossRules {
     is_stream: false,
     is_terminating: crate::objects::terminating::is_marked,
     containers,
-    rotation_id,
+    objects: Some(ObjectRules {
+        role,
+        requirements: |path, content| {
+            let (name, object) = parse(path, content)?;
+            Some(requirements::of(&name, &object)?.iter().map(ObjectName::path).collect())
+        },
+        owners: |path, content| {
+            let owners = parse(path, content).map(|(name, object)| order::owners(&name, &object));
+            owners.iter().flatten().map(ObjectName::path).collect()
+        },
+        is_blank: |path, content| {
+            DATA_KINDS.iter().any(|kind| path.starts_with(kind))
+                && data(content).is_some_and(|data| is_blank(&data))
+        },
+        is_spoiled,
+        is_restored,
+        selection: |metadata| {
+            KindCatalog::decode(metadata).describe_selection().unwrap_or_default()
+        },
+    }),
 };
+
+/// Path prefixes of the objects that hold values.
+const DATA_KINDS: [&[u8]; 2] = [b"core/Secret/", b"core/ConfigMap/"];
 
 /// Path prefixes of objects that controllers create and delete in normal operation.
 const TRANSIENT: [&str; 15] = [
@@ -63,19 +91,55 @@ fn comparison(item: &Item) -> Option<Comparison> {
     }
 }
 
-/// Returns the object's groups: its kind, its namespace, and its kind within that namespace.
+/// Returns the object's kind as its only group.
 fn groups(path: &[u8]) -> Groups {
-    let Some(ObjectName { kind, namespace, name }) = ObjectName::parse(path) else {
-        return Vec::new();
+    Vec::from_iter(
+        ObjectName::parse(path).map(|it| (it.kind.to_string().into_bytes(), GroupScope::Kind)),
+    )
+}
+
+fn role(path: &[u8]) -> Option<ObjectRole> {
+    let kind = ObjectName::parse(path)?.kind;
+    Some(match (&*kind.group, &*kind.kind) {
+        _ if kind.is("", "Namespace") || kind.is_crd() => ObjectRole::Container,
+        ("apps", "Deployment" | "StatefulSet" | "DaemonSet") => ObjectRole::Workload,
+        ("", "Pod") | ("batch", "CronJob") | ("argoproj.io", "Rollout") => ObjectRole::Runner,
+        ("", "Secret" | "ConfigMap" | "PersistentVolumeClaim" | "ServiceAccount") => {
+            ObjectRole::Dependency
+        }
+        _ => return None,
+    })
+}
+
+fn parse(path: &[u8], content: &[u8]) -> Option<(ObjectName, Value)> {
+    Some((ObjectName::parse(path)?, serde_json::from_slice(content).ok()?))
+}
+
+/// Returns whether the object was blanked, or is a Helm record whose release is being uninstalled.
+fn is_spoiled(path: &[u8], old: &[u8], new: &[u8]) -> bool {
+    let is_uninstalling = |(_, object): (ObjectName, Value)| {
+        let labels = &object["metadata"]["labels"];
+        labels["owner"] == "helm" && json_fields::text(&labels["status"]).starts_with("uninstall")
     };
-    let mut groups = vec![(kind.to_string().into_bytes(), GroupScope::Broad)];
-    if let Some(namespace) = namespace {
-        groups.push((format!("{kind}/{namespace}").into_bytes(), GroupScope::Narrow));
-        groups.push((namespace.into_bytes(), GroupScope::Broad));
-    } else if kind.is("", "Namespace") {
-        groups.push((name.into_bytes(), GroupScope::Broad));
-    }
-    groups
+    DATA_KINDS.iter().any(|kind| path.starts_with(kind))
+        && (compare_secrets(old, new) == Some(Damage::Blanked)
+            || parse(path, new).is_some_and(is_uninstalling))
+}
+
+/// Compares as a restore does. A restore also keeps volumes retained, and tokens are issued anew.
+fn is_restored(path: &[u8], old: &[u8], new: &[u8]) -> bool {
+    let comparable = |content| {
+        let (name, mut object) = parse(path, content)?;
+        normalize::normalize(&name.kind, &mut object, false);
+        assigned_fields::retain_data(&name.kind, &mut object);
+        if order::account_of(&name, &object).is_some() {
+            json_fields::remove(&mut object, "/data");
+        }
+        Some((name.kind, normalize::encode(&object)))
+    };
+    comparable(old)
+        .zip(comparable(new))
+        .is_some_and(|((kind, old), (_, new))| assigned_fields::is_same(&kind, &new, &old))
 }
 
 fn place(path: &[u8]) -> ItemPlace {
@@ -103,22 +167,6 @@ fn containers(path: &[u8]) -> Vec<Vec<u8>> {
     paths.into_iter().map(String::into_bytes).collect()
 }
 
-/// Objects in different namespaces are copies if they have the same name and the same data before
-/// and after a change. Removing a value is not a rotation.
-fn rotation_id(path: &[u8], old: &[u8], new: &[u8]) -> Option<[u8; 32]> {
-    let (ObjectName { kind, name, .. }, old, new) =
-        (ObjectName::parse(path)?, data(old)?, data(new)?);
-    let mut hasher = blake3::Hasher::new();
-    hasher.update(format!("{kind}/{name}").as_bytes());
-    for (key, value) in &old {
-        let now = new.get(key).filter(|now| !now.0.is_empty() || value.0.is_empty())?;
-        for part in [key, &value.0, &now.0] {
-            hasher.update(&[0]).update(part.as_bytes());
-        }
-    }
-    Some(hasher.finalize().into())
-}
-
 #[derive(Deserialize, zeroize::ZeroizeOnDrop)]
 struct DataValue(String);
 
@@ -133,6 +181,16 @@ fn data(object: &[u8]) -> Option<Data> {
     }
     let Object { data, binary_data } = serde_json::from_slice(object).ok()?;
     Some(data.into_iter().chain(binary_data).flatten().collect())
+}
+
+fn filled_values(data: &Data) -> usize {
+    data.values().filter(|value| !value.0.is_empty()).count()
+}
+
+/// Returns whether there is no value, or at least half of the values are empty. Removing one of two
+/// keys is how a rotation ends.
+fn is_blank(data: &Data) -> bool {
+    2 * filled_values(data) <= data.len()
 }
 
 /// A Secret is overwritten when at least half of its values are. A renewed certificate or key is an edit.
@@ -168,6 +226,9 @@ fn compare_data(
     compare_values: fn(&str, &str) -> Option<Damage>,
 ) -> Option<Damage> {
     let (old, new) = (data(old)?, data(new)?);
+    if is_blank(&new) && filled_values(&old) >= (2 * filled_values(&new)).max(1) {
+        return Some(Damage::Blanked);
+    }
     let damage = |(key, value): (&String, &DataValue)| match new.get(key) {
         _ if new.values().any(|kept| kept.0 == value.0) => None,
         Some(now) if !now.0.is_empty() => compare_values(&value.0, &now.0),
@@ -191,16 +252,30 @@ mod tests {
     }
 
     #[test]
-    fn loss_rules_recognize_copies_by_name_and_data() {
-        let id = |path: &str, old: &str, new: &str| {
-            let [old, new] = [old, new].map(|value| object(1, json!({"token": value})));
-            rotation_id(format!("core/Secret/{path}").as_bytes(), &old, &new)
+    fn loss_rules_tell_a_blanked_object_from_a_finished_rotation() {
+        let both = json!({"user": "YQ==", "password": "Yg=="});
+        for (new, is_blanked) in [
+            (Value::Null, true),
+            (json!({"user": "", "password": ""}), true),
+            (json!({"user": "YQ==", "password": ""}), true),
+            (json!({"user": "YQ=="}), false),
+            (json!({"user": "Yw==", "password": "ZA=="}), false),
+        ] {
+            let damage = compare_secrets(&object(1, both.clone()), &object(2, new.clone()));
+            assert_eq!(damage == Some(Damage::Blanked), is_blanked, "{new}");
+        }
+        assert_eq!(compare_secrets(&object(1, Value::Null), &object(2, Value::Null)), None);
+    }
+
+    #[test]
+    fn loss_rules_count_a_claim_as_restored_only_on_its_volume() {
+        let claim = |volume: &str, finalizers: Value| {
+            let metadata = json!({"name": "data", "finalizers": finalizers});
+            json!({"metadata": metadata, "spec": {"volumeName": volume}}).to_string().into_bytes()
         };
-        let rotation = id("shop/pull", "YQ==", "Yg==").unwrap();
-        assert_eq!(id("bank/pull", "YQ==", "Yg=="), Some(rotation));
-        assert_ne!(id("shop/push", "YQ==", "Yg=="), Some(rotation));
-        assert_ne!(id("bank/pull", "Yw==", "Yg=="), Some(rotation));
-        assert_eq!(id("bank/pull", "YQ==", ""), None);
+        let (path, old) = (b"core/PersistentVolumeClaim/shop/data", claim("old", json!(["a"])));
+        assert!(is_restored(path, &old, &claim("old", json!(["b"]))));
+        assert!(!is_restored(path, &old, &claim("empty", json!(["a"]))));
     }
 
     #[test]
@@ -209,7 +284,7 @@ mod tests {
         assert_eq!(secret(json!({"a": "YQ=="}), json!({"a": "YQ=="})), None);
         assert_eq!(secret(json!({"a": "YQ=="}), json!({"a": "YQ==", "b": "Yg=="})), None);
         assert_eq!(secret(json!({"a": "YQ=="}), json!({"a": "Yg=="})), Some(Damage::Replaced));
-        assert_eq!(secret(json!({"a": "YQ=="}), Value::Null), Some(Damage::Replaced));
+
         let certificate = |body: &str| json!({"tls.crt": format!("{PEM}{body}")});
         assert_eq!(secret(certificate("AAAA"), certificate("BBBB")), None);
 

@@ -1,0 +1,131 @@
+//! Names what a restore of deleted items omits, or may not have in its last version.
+
+use std::collections::HashSet;
+
+use backup::inspect::item_kind_name;
+use backup::text::escape::plain;
+use bundle::Item;
+use proto_types::{Code, count};
+use serde::Serialize;
+
+use crate::backup::UnreadView;
+use crate::backup::items::filter::path_of;
+use crate::backup::items::targets::item_title;
+use crate::name_list::first_names;
+use crate::restore::RestoreContext;
+use crate::{Error, Result};
+
+/// Why an item is not restored, or perhaps not in the version that the user expects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum DeletionCaveat {
+    Unreadable,
+    NotSelected,
+    OtherTarget,
+    MayHaveFinished,
+    RestoredBefore,
+    OtherVersions,
+    ChangedSince,
+    Gap,
+}
+
+impl DeletionCaveat {
+    fn describe(self, items: &str) -> String {
+        match self {
+            Self::Unreadable => format!(
+                "this restore omits {items} whose last version is not in a backup that it can use"
+            ),
+            Self::NotSelected => {
+                format!("this restore omits {items} that went missing outside its window or scope")
+            }
+            Self::OtherTarget => format!("this restore omits {items} that its target cannot take"),
+            Self::MayHaveFinished => {
+                format!("this restore omits {items} that may have finished, and would run again")
+            }
+            Self::RestoredBefore => {
+                format!("this restore omits {items} that came back and then changed")
+            }
+            Self::OtherVersions => {
+                format!("`strongroom history` shows other lost versions of {items}")
+            }
+            Self::ChangedSince => format!(
+                "overwriting also reverts the changes that were made after the loss to {items}"
+            ),
+            Self::Gap => format!(
+                "backups that are pruned or unreadable may have had later versions of {items}"
+            ),
+        }
+    }
+}
+
+/// An item with a caveat.
+#[derive(Debug, Clone, Serialize)]
+#[non_exhaustive]
+pub struct DeletionCaveatView {
+    pub source: String,
+    pub path: String,
+    pub reason: DeletionCaveat,
+}
+
+/// What the history showed for `--deleted` or `--loss`.
+#[derive(Debug, Clone, Serialize)]
+#[non_exhaustive]
+pub struct DeletionsView {
+    /// The number of selected items.
+    pub items: usize,
+    /// The backups that have their versions, newest first.
+    pub points: Vec<String>,
+    pub caveats: Vec<DeletionCaveatView>,
+    pub unread: Vec<UnreadView>,
+}
+
+impl DeletionsView {
+    /// Records and reports a caveat. `advice` follows the names.
+    pub(super) fn add(
+        &mut self,
+        context: &RestoreContext<'_>,
+        reason: DeletionCaveat,
+        items: &[&Item],
+        advice: &str,
+    ) {
+        let mut seen = HashSet::new();
+        let items = Vec::from_iter(items.iter().copied().filter(|it| seen.insert(&it.key)));
+        if !items.is_empty() {
+            let text = reason.describe(&count(items.len() as u64, "item"));
+            context
+                .session
+                .observer()
+                .warn(&format!("{text}: {}{advice}", titles(items.iter().copied())));
+        }
+        let view = |it: &&Item| DeletionCaveatView {
+            source: it.key.source.clone(),
+            path: path_of(it),
+            reason,
+        };
+        self.caveats.extend(items.iter().map(view));
+    }
+
+    /// Fails if the history or a version could not be read, so that the result may be incomplete.
+    pub(crate) fn require_complete(&self) -> Result<()> {
+        let cause = match (
+            self.unread.first(),
+            self.caveats.iter().find(|it| it.reason == DeletionCaveat::Unreadable),
+        ) {
+            (Some(backup), _) => {
+                format!("backup {} cannot be read: {}", backup.point, backup.reason)
+            }
+            (_, Some(item)) => format!("the last version of {} cannot be read", item.path),
+            _ => return Ok(()),
+        };
+        Err(Error::new(Code::Partial, plain(&format!("items may be missing from this restore, because {cause}")))
+            .with_remedy("run `strongroom find --deleted` for the items that are still missing, and the commands that restore them"))
+    }
+}
+
+/// Names the first few items.
+pub(super) fn titles<'a>(items: impl Iterator<Item = &'a Item>) -> String {
+    plain(&first_names(&Vec::from_iter(
+        items.map(|it| item_title(item_kind_name(it.kind), &path_of(it))),
+    )))
+}

@@ -1,0 +1,198 @@
+//! Derives from a timeline which versions of items were deleted or overwritten. Backups are
+//! identified by their index in the timeline, newest first. Performs no I/O.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::RangeInclusive;
+
+use backup::history::ItemChangeKind;
+use bundle::{Completeness, Item, ItemKey, ItemKind};
+use sources::history::{ItemVersionRun, Timeline};
+
+use crate::backup::compare::lifetime::{ItemRuns, is_live, lifetimes_with, run_at, was_read};
+
+/// Limits the chain of owners that is followed, which may have a cycle.
+const OWNER_DEPTH_MAX: usize = 4;
+
+/// What has become of a lost item, according to the newest backup.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Aftermath {
+    Missing,
+    /// It has the lost version again.
+    Same,
+    /// It had the lost version again, and has been edited since.
+    Edited,
+    /// It exists, but has not had the lost version again.
+    Different,
+}
+
+/// The last version of an item before it was deleted or overwritten.
+#[derive(Debug, Clone)]
+pub(super) struct LostVersion<'t> {
+    pub(super) item: &'t Item,
+    /// The backups that have this version. `None` if its deletion began before all of them.
+    pub(super) places: Option<RangeInclusive<usize>>,
+    /// The first backup that shows the loss.
+    pub(super) shown: usize,
+    /// The first backup that no longer lists a deleted item. Finalizers can delay that.
+    pub(super) gone: Option<usize>,
+    /// The version that overwrote it.
+    pub(super) successor: Option<&'t Item>,
+    pub(super) aftermath: Aftermath,
+}
+
+/// The versions of all items in a timeline.
+pub(super) struct ItemHistories<'t> {
+    timeline: &'t Timeline,
+    runs: BTreeMap<&'t ItemKey, Vec<ItemVersionRun<'t>>>,
+    /// The paths of each object's owners, as far as they are known.
+    pub(super) owners: HashMap<&'t ItemKey, Vec<Vec<u8>>>,
+    /// Whether the items of a source that is no longer configured count as deleted.
+    counts_dropped_sources: bool,
+    /// The incomplete backups of each source that list none of the items inside its snapshot.
+    opaque: BTreeSet<(&'t str, usize)>,
+}
+
+impl<'t> ItemHistories<'t> {
+    pub(super) fn new(timeline: &'t Timeline, counts_dropped_sources: bool) -> Self {
+        let (runs, mut opaque) = (timeline.version_runs(), BTreeSet::new());
+        let records: Vec<_> = runs
+            .iter()
+            .filter(|(key, runs)| runs[0].item.kind == ItemKind::Record && !key.path.is_empty())
+            .collect();
+        for (place, backup) in timeline.backups.iter().enumerate() {
+            for status in
+                backup.source_statuses.iter().filter(|it| it.state != Completeness::Complete)
+            {
+                let mut own = records.iter().filter(|(key, _)| key.source == status.source);
+                if !own.any(|(_, runs)| run_at(runs, place).is_some_and(is_live)) {
+                    opaque.insert((status.source.as_str(), place));
+                }
+            }
+        }
+        Self { timeline, runs, owners: HashMap::new(), counts_dropped_sources, opaque }
+    }
+
+    /// Returns whether any object was ever terminating.
+    pub(super) fn has_terminating(&self) -> bool {
+        self.runs
+            .values()
+            .flatten()
+            .any(|run| sources::kind_of_object(run.item).is_some() && is_terminating(run))
+    }
+
+    /// Returns the backups in which an object's namespace, CRD or owner was terminating.
+    fn doomed(&self, item: &Item, depth: usize) -> Vec<RangeInclusive<usize>> {
+        let Some(kind) = sources::kind_of_object(item).filter(|_| depth < OWNER_DEPTH_MAX) else {
+            return Vec::new();
+        };
+        let owners = self.owners.get(&item.key).into_iter().flatten().cloned();
+        let mut places = Vec::new();
+        for path in (kind.loss.containers)(&item.key.path).into_iter().chain(owners) {
+            let Some(runs) = self.runs.get(&ItemKey { source: item.key.source.clone(), path })
+            else {
+                continue;
+            };
+            places.extend(
+                runs.iter().filter(|run| is_terminating(run)).map(|run| run.last..=run.first),
+            );
+            places.extend(self.doomed(runs[0].item, depth + 1));
+        }
+        places
+    }
+
+    /// Returns an item's runs, in which it counts as deleted for as long as it is doomed.
+    fn live_runs(&self, runs: &ItemRuns<'t>) -> Vec<ItemVersionRun<'t>> {
+        let (doomed, mut split) = (self.doomed(runs[0].item, 0), Vec::new());
+        for run in runs {
+            let cuts = doomed.iter().flat_map(|places| [*places.start(), places.end() + 1]);
+            let cuts: BTreeSet<usize> =
+                cuts.filter(|it| (run.last..=run.first).contains(it)).chain([run.last]).collect();
+            let firsts = cuts.iter().skip(1).map(|next| next - 1).chain([run.first]);
+            for (&last, first) in cuts.iter().zip(firsts) {
+                let is_doomed = doomed.iter().any(|places| places.contains(&last));
+                let change = if is_doomed { ItemChangeKind::Deleted } else { run.change };
+                split.push(ItemVersionRun { change, first, last, ..run.clone() });
+            }
+        }
+        split
+    }
+
+    fn would_list(&self, place: usize, item: &Item) -> bool {
+        let source = item.key.source.as_str();
+        let is_dropped = self.timeline.backups[place].source_status(source).is_none();
+        (was_read(self.timeline, place, source) || is_dropped && self.counts_dropped_sources)
+            && (item.kind != ItemKind::Record || !self.opaque.contains(&(source, place)))
+    }
+
+    /// Returns every deletion of the `wanted` items and every change of their content.
+    /// Each item's are oldest first.
+    pub(super) fn lost_versions(&self, wanted: &dyn Fn(&Item) -> bool) -> Vec<LostVersion<'t>> {
+        let mut all = Vec::new();
+        for listed in self.runs.values().filter(|runs| wanted(runs[0].item)) {
+            let runs = self.live_runs(listed);
+            let lifetimes = lifetimes_with(&runs, |place, item| self.would_list(place, item));
+            // The versions of the item since it last appeared, newest first.
+            let is_present = lifetimes.last().is_some_and(|it| it.deleted.is_none());
+            let since = lifetimes.iter().rev().find_map(|it| it.deleted).unwrap_or(usize::MAX);
+            let present =
+                || runs.iter().filter(move |run| is_present && run.first < since && is_live(run));
+            let lost = |run: &ItemVersionRun<'t>, shown: usize| {
+                let mut later = present()
+                    .filter(|it| it.first <= shown)
+                    .map(|it| it.item.same_content(run.item));
+                let aftermath = match later.next() {
+                    None => Aftermath::Missing,
+                    Some(true) => Aftermath::Same,
+                    Some(false) if later.any(|is_same| is_same) => Aftermath::Edited,
+                    Some(false) => Aftermath::Different,
+                };
+                let places = is_live(run).then_some(run.last..=run.first);
+                LostVersion {
+                    item: run.item,
+                    places,
+                    shown,
+                    gone: None,
+                    successor: None,
+                    aftermath,
+                }
+            };
+            let first = all.len();
+            for lifetime in &lifetimes {
+                let Some((shown, run)) = lifetime.deleted.zip(run_at(&runs, lifetime.last)) else {
+                    continue;
+                };
+                let removal = listed
+                    .iter()
+                    .rfind(|it| it.first <= shown && it.change == ItemChangeKind::Deleted);
+                all.push(LostVersion { gone: removal.map(|it| it.first), ..lost(run, shown) });
+            }
+            for [new, old] in runs.array_windows() {
+                if is_live(new) && is_live(old) && !new.item.same_content(old.item) {
+                    all.push(LostVersion { successor: Some(new.item), ..lost(old, new.first) });
+                }
+            }
+            all[first..].sort_by_key(|it| std::cmp::Reverse(it.shown));
+        }
+        all
+    }
+}
+
+fn is_terminating(run: &ItemVersionRun<'_>) -> bool {
+    run.change != ItemChangeKind::Deleted && !is_live(run)
+}
+
+/// Assigns the versions to as few backups as possible. Returns the newest backup first.
+pub(super) fn cover<'t>(versions: &[LostVersion<'t>]) -> Vec<(usize, Vec<&'t Item>)> {
+    let mut versions: Vec<_> =
+        versions.iter().filter_map(|it| Some((it.places.as_ref()?, it.item))).collect();
+    versions.sort_by_key(|(places, _)| std::cmp::Reverse(*places.start()));
+    let mut backups: Vec<(usize, Vec<&Item>)> = Vec::new();
+    for (places, item) in versions {
+        match backups.last_mut().filter(|(place, _)| places.contains(place)) {
+            Some((_, items)) => items.push(item),
+            None => backups.push((*places.start(), vec![item])),
+        }
+    }
+    backups.reverse();
+    backups
+}

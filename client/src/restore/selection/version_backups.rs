@@ -1,0 +1,183 @@
+//! Opens the backups that have the chosen versions of lost items, and narrows the restore to them.
+//!
+//! Files and objects are combined into one view of the newest backup, so that owners and
+//! dependencies are planned together. A server's items need the snapshot of their own backup, so
+//! each such backup is a separate part of the plan.
+
+use std::collections::{BTreeSet, HashSet};
+use std::sync::Arc;
+
+use backup::OpenedBackup;
+use backup::history::item_comparison::have_same_keys;
+use backup::history::items::find;
+use backup::patterns::Patterns;
+use backup::restore::{RestoreError, RestoreFilter, RestoreOptions, RestorePlan, assign_sources};
+use backup::store::BackupSelector;
+use bundle::{BundleOrigin, Item, ItemKey};
+use proto::v1::ReadPurpose;
+
+use super::deleted::LostItems;
+use super::deletion_caveats::{DeletionCaveat, DeletionsView};
+use super::request::patterns;
+use crate::Result;
+use crate::backup::items::targets::{is_deleted, is_server_target, pattern, target_of};
+use crate::backup::{TrustView, find_backup};
+use crate::restore::{RestoreContext, origin};
+
+/// The chosen versions of a restore, ready to be planned.
+pub(crate) struct VersionBackups {
+    /// The items of the combined backup, by target.
+    combined: Vec<Arc<HashSet<ItemKey>>>,
+    /// The index of a server's target, a backup, and the options that select its items.
+    servers: Vec<(usize, OpenedBackup, RestoreOptions)>,
+    pub(crate) view: DeletionsView,
+}
+
+/// Adds the lost items to `base`, which is the newest of their backups.
+pub(crate) async fn combine(
+    context: &mut RestoreContext<'_>,
+    lost: LostItems,
+    base: &mut OpenedBackup,
+) -> Result<VersionBackups> {
+    let LostItems { backups, loss, mut view } = lost;
+    if let Some(loss) = &loss {
+        context.options.choice.sources = Some([loss.finding.subject.clone()].into());
+    }
+    let (targets, mut servers) = (&context.request.targets, Vec::new());
+    let (mut combined, mut unreadable) = (vec![HashSet::new(); targets.len()], Vec::new());
+    for (sequence, items) in &backups {
+        let mut opened = base.clone();
+        if *sequence != base.info().sequence {
+            let (cluster, selector) =
+                (&base.info().cluster_name, BackupSelector::Sequence(*sequence));
+            let found =
+                find_backup(context.session, cluster, selector, ReadPurpose::Restore).await?;
+            opened = found.open(context.key, context.session).await?;
+            if opened.signer() != base.signer() && opened.origin() != BundleOrigin::Proven {
+                origin::confirm(context, &mut opened)?;
+                TrustView::of(&opened).warn_of_problems(context.session.observer());
+            }
+        }
+        let can_combine = have_same_keys(opened.info(), base.info());
+        let mut taken: HashSet<&ItemKey> = HashSet::new();
+        for (index, target) in targets.iter().enumerate() {
+            let is_server = is_server_target(target.kind());
+            let own = items.iter().filter(|it| target_of(targets, it) == Some(index));
+            let (own, missing): (Vec<&Item>, Vec<_>) = own.partition(|it| {
+                (is_server || can_combine) && find(&opened.manifest().items, &it.key).is_some()
+            });
+            unreadable.extend(missing);
+            taken.extend(own.iter().map(|it| &it.key));
+            combined[index].extend(own.iter().map(|it| it.key.clone()));
+            let sources: BTreeSet<&String> =
+                own.iter().map(|it| &it.key.source).filter(|_| is_server).collect();
+            for source in sources {
+                servers.push((
+                    index,
+                    opened.clone(),
+                    server_options(context, &opened, source, &own)?,
+                ));
+            }
+        }
+        if *sequence != base.info().sequence && can_combine {
+            // The items may depend on others that are gone by now, such as their namespace.
+            base.take_versions(&opened, &|item, own| {
+                taken.contains(&item.key)
+                    || !is_deleted(item)
+                        && own.is_none_or(|own| is_deleted(own) || own.kind != item.kind)
+                        && !combined.iter().any(|keys| keys.contains(&item.key))
+            });
+        }
+    }
+    view.add(context, DeletionCaveat::Unreadable, &unreadable, "");
+    if combined.iter().all(HashSet::is_empty) {
+        view.require_complete()?;
+    }
+    super::loss::warn_of_earlier_losses(context, loss.as_ref(), base, &combined).await;
+    // A mount or a group comes back before the items that were added to it later.
+    servers.reverse();
+    Ok(VersionBackups { combined: combined.into_iter().map(Arc::new).collect(), servers, view })
+}
+
+/// Selects exactly these items of one source. Without a pattern, a server's data is replaced entirely.
+fn server_options(
+    context: &RestoreContext<'_>,
+    opened: &OpenedBackup,
+    source: &str,
+    items: &[&Item],
+) -> Result<RestoreOptions> {
+    let keys: HashSet<&ItemKey> = items.iter().map(|it| &it.key).collect();
+    let all = opened
+        .manifest()
+        .items
+        .iter()
+        .filter(|it| it.key.source == source && !it.key.path.is_empty());
+    let (own, mut others): (Vec<&Item>, Vec<&Item>) = all.partition(|it| keys.contains(&it.key));
+    let exact = |items: &[&Item]| {
+        let globs: Vec<String> = items.iter().map(|item| pattern(item, opened.info())).collect();
+        patterns("--deleted", Patterns::new(&globs))
+    };
+    let mut options = context.options.clone();
+    options.choice.sources = Some([source.to_owned()].into());
+    options.choice.include = exact(&own)?;
+    // A pattern also matches the items below its path.
+    others.retain(|it| options.choice.include.matches(&it.key.path));
+    (options.choice.exclude, options.choice.filter) = (exact(&others)?, None);
+    Ok(options)
+}
+
+impl VersionBackups {
+    /// Makes the restore's filter pass only the lost items.
+    pub(crate) fn narrow(&self, options: &mut RestoreOptions) {
+        let (keys, original) = (self.combined.clone(), options.choice.filter.take());
+        options.choice.filter = Some(Arc::new(OnlyItems { keys, original }));
+    }
+
+    /// Plans the restore into each target that has lost items.
+    pub(crate) async fn plan<'p>(
+        &'p self,
+        context: &'p RestoreContext<'_>,
+        base: &'p OpenedBackup,
+    ) -> std::result::Result<RestorePlan<'p>, RestoreError> {
+        let (targets, mut plan) = (&context.request.targets, RestorePlan::of(Vec::new()));
+        let sources =
+            assign_sources(base.manifest(), context.options.choice.sources.as_ref(), targets);
+        for (index, (keys, sources)) in self.combined.iter().zip(sources).enumerate() {
+            let target = &targets[index..=index];
+            if !is_server_target(target[0].kind()) && !keys.is_empty() {
+                let mut options = context.options.clone();
+                options.choice.sources = Some(sources);
+                plan.append(RestorePlan::make(base, &options, target).await?);
+            }
+            for (_, backup, options) in self.servers.iter().filter(|it| it.0 == index) {
+                plan.append(RestorePlan::make(backup, options, target).await?);
+            }
+        }
+        Ok(plan)
+    }
+}
+
+/// The filter that passes exactly these items, which have passed the `original` one.
+#[derive(Debug)]
+struct OnlyItems {
+    keys: Vec<Arc<HashSet<ItemKey>>>,
+    original: Option<Arc<dyn RestoreFilter>>,
+}
+
+impl RestoreFilter for OnlyItems {
+    fn matches_name(&self, item: &Item) -> bool {
+        self.keys.iter().any(|keys| keys.contains(&item.key))
+    }
+
+    fn needs_content(&self) -> bool {
+        false
+    }
+
+    fn matches_content(&self, _content: &[u8]) -> bool {
+        true
+    }
+
+    fn unmatched_flags(&self, selected: &[&Item]) -> Vec<String> {
+        self.original.iter().flat_map(|filter| filter.unmatched_flags(selected)).collect()
+    }
+}
