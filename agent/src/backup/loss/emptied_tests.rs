@@ -201,7 +201,7 @@ fn emptied_finding_is_raised_until_content_returns() {
             vec![both.clone(), vec!["a/", "b/", "a/0"]],
             one_message("the source had 18 items and now has 1; last full point: 1"),
         ),
-        // A volume below the source's root, or a namespace, that exists but is empty.
+        // A volume below the source's root that exists but is empty.
         (
             vec![both.clone(), one],
             one_message(
@@ -209,15 +209,8 @@ fn emptied_finding_is_raised_until_content_returns() {
                  see the agent's log for names",
             ),
         ),
-        (
-            vec![cluster.clone(), empty_shop.clone()],
-            one_message(
-                "1 directory is now empty; it had 5 items; last full point: 1; \
-                 see the agent's log for names",
-            ),
-        ),
-        // The namespace was deleted on purpose.
-        (vec![cluster.clone(), empty_shop, others.clone()], vec![]),
+        // Other rules judge what a namespace has lost.
+        (vec![cluster.clone(), empty_shop], vec![]),
         (
             vec![cluster, SHOP.to_vec()],
             one_message("the source had 26 items and now has 6; last full point: 1"),

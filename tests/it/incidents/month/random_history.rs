@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use proto_types::LogTime;
 use serde_json::Value;
-use tests::cli::CliOutput;
+use tests::cli::{Cli, CliOutput};
 use tests::{Fleet, text};
 
 use super::clusters::SimulatedCluster;
@@ -106,14 +106,10 @@ impl RandomHistory {
         let (directory, kek, mut objects) =
             (tempfile::tempdir().unwrap(), self.cluster.kek(), Objects::new());
         let to = directory.path().join("objects");
-        let done = self
-            .cluster
-            .cli()
-            .run(
-                &[&["restore", CLUSTER_NAME, "--kek", text(&kek), "--to", text(&to)], arguments]
-                    .concat(),
-            )
-            .await;
+        let restore = ["restore", CLUSTER_NAME, "--kek", text(&kek), "--to", text(&to)];
+        let mut command = self.cluster.cli().command(&[&restore, arguments].concat());
+        command.env("FAKETIME", format!("+{}h", self.hours));
+        let done = Cli::finish(command).await;
         if to.exists() {
             read_objects(&to, &to, &mut objects);
         }

@@ -266,7 +266,9 @@ async fn kubernetes_volumes_of_removed_replicas_are_rescued_for_good() {
             user.run(&format!("restore --backup 2 -n $NS {selection}")).await;
             assert_eq!(user.inventory().await, intact, "{selection}");
         }
-        user.script("restore --backup 2 widget/search -n $NS --on-conflict overwrite").await;
+        // It may do so once more before it sees its Widget's size.
+        user.run("restore --backup 2 widget/search -n $NS --on-conflict overwrite").await;
+        assert!(intact.is_subset(&user.inventory().await));
         user.script("restore --backup 2 -n $NS --on-conflict overwrite --reattach-volumes").await;
         assert_eq!(
             (user.volumes().await, user.policies().await),
@@ -356,6 +358,7 @@ async fn kubernetes_workload_returns_with_its_volumes_and_keeps_them() {
         user.script("kubectl delete namespace $NS").await;
         user.script("restore --backup 1 sts/db widget/search -n $NS").await;
         assert_eq!(user.volumes().await, volumes);
+        user.script("k delete pvc data-search-0").await;
 
         // The pods are all that keeps these volumes, so an undo leaves them.
         let intact = simulation.intact_volumes();
