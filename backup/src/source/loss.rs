@@ -85,7 +85,7 @@ pub struct ObjectRules {
     pub selection: fn(&[u8]) -> String,
 }
 
-/// What the loss of an object can mean for others.
+/// The possible effects of an object's loss on others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ObjectRole {
     /// Its deletion deletes its contents: a namespace or a CRD.

@@ -51,7 +51,7 @@ pub struct RestoreReport {
     /// backup. The restore then fails.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub terminating: Vec<String>,
-    /// What the history showed, if it has chosen the items. `point` is then the newest of their backups.
+    /// The details of a selection from the history. `point` is then the newest of their backups.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub deleted: Option<DeletionsView>,
     /// Flags that match nothing in the backup.

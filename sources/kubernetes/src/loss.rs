@@ -126,7 +126,7 @@ fn is_spoiled(path: &[u8], old: &[u8], new: &[u8]) -> bool {
             || parse(path, new).is_some_and(is_uninstalling))
 }
 
-/// Compares as a restore does. A restore also keeps volumes retained, and tokens are issued anew.
+/// Compares as a restore does. A restore also keeps volumes retained, and tokens are reissued.
 fn is_restored(path: &[u8], old: &[u8], new: &[u8]) -> bool {
     let comparable = |content| {
         let (name, mut object) = parse(path, content)?;

@@ -209,7 +209,7 @@ fn emptied_finding_is_raised_until_content_returns() {
                  see the agent's log for names",
             ),
         ),
-        // Other rules judge what a namespace has lost.
+        // Other rules cover the objects of a namespace.
         (vec![cluster.clone(), empty_shop], vec![]),
         (
             vec![cluster, SHOP.to_vec()],

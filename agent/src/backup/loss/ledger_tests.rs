@@ -97,7 +97,7 @@ impl LedgerHarness {
     fn record(&mut self, diff: Option<&ItemDiff>, samples: &[SampleResult]) {
         let (config, current, to) = (&self.config, &self.last, self.last.sequence.get());
         let (hasher, from, at_ms) = (ItemHasher([0; 32]), to - 1, self.now);
-        // Objects named `required` and `running` are what a review of the workloads would find.
+        // A review of the workloads would find the objects named `required` and `running`.
         let suspect = |old: &Item| match old.key.path.rsplit(|byte| *byte == b'/').next()? {
             b"required" => Some((old.key.clone(), LossRule::Required)),
             b"running" => Some((old.key.clone(), LossRule::Workload)),

@@ -1,4 +1,4 @@
-//! Names what a restore of deleted items omits, or may not have in its last version.
+//! Names the deleted items that a restore omits, or that may not be in their last version.
 
 use std::collections::HashSet;
 
@@ -44,7 +44,7 @@ impl DeletionCaveat {
                 format!("this restore omits {items} that may have finished, and would run again")
             }
             Self::RestoredBefore => {
-                format!("this restore omits {items} that came back and then changed")
+                format!("this restore omits {items} that reappeared and then changed")
             }
             Self::OtherVersions => {
                 format!("`strongroom history` shows other lost versions of {items}")
@@ -68,7 +68,7 @@ pub struct DeletionCaveatView {
     pub reason: DeletionCaveat,
 }
 
-/// What the history showed for `--deleted` or `--loss`.
+/// The details of the selection by `--deleted` or `--loss`.
 #[derive(Debug, Clone, Serialize)]
 #[non_exhaustive]
 pub struct DeletionsView {

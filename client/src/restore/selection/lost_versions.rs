@@ -13,7 +13,7 @@ use crate::backup::compare::lifetime::{ItemRuns, is_live, lifetimes_with, run_at
 /// Limits the chain of owners that is followed, which may have a cycle.
 const OWNER_DEPTH_MAX: usize = 4;
 
-/// What has become of a lost item, according to the newest backup.
+/// The current state of a lost item, according to the newest backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Aftermath {
     Missing,

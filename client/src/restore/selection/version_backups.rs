@@ -94,7 +94,7 @@ pub(crate) async fn combine(
         view.require_complete()?;
     }
     super::loss::warn_of_earlier_losses(context, loss.as_ref(), base, &combined).await;
-    // A mount or a group comes back before the items that were added to it later.
+    // A mount or a group is restored before the items that were added to it later.
     servers.reverse();
     Ok(VersionBackups { combined: combined.into_iter().map(Arc::new).collect(), servers, view })
 }

@@ -75,7 +75,7 @@ impl KubePlan {
     }
 }
 
-/// What the steps have done to the volumes.
+/// The steps' changes to the volumes.
 #[derive(Default)]
 pub(crate) struct VolumeResults {
     /// The notes and the failure of each changed volume, by name.

@@ -124,7 +124,7 @@ fn is_detached(claim: &PlannedObject) -> bool {
         && (claim.target.is_terminating || claim.volume().is_some_and(is_moved))
 }
 
-/// What the restore has to do with one volume.
+/// The restore's work on one volume.
 struct VolumeRole {
     claim: ObjectName,
     /// Whether a deletion that has already begun would reclaim it.
