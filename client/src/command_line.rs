@@ -41,6 +41,12 @@ impl CommandLine {
         self
     }
 
+    /// Makes a restore write nothing.
+    pub(crate) fn previewed(self) -> Self {
+        let line = self.without_switch("--wait").without("--wait-timeout");
+        if line.has("--diff") { line } else { line.with_switch("--dry-run") }
+    }
+
     fn has(&self, flag: &str) -> bool {
         self.words.iter().any(|word| word.split('=').next() == Some(flag))
     }

@@ -56,7 +56,7 @@ fn database_gets_its_rows_back_after_git_recreated_it() {
     let Some(scenario) = Scenario::start() else { return };
     scenario.start_fleet(3, "");
     scenario.create_namespace("shop");
-    scenario.write("git.yaml", MANIFESTS.replace("IMAGE", &scenario.cluster().pause_image()));
+    scenario.write("git.yaml", MANIFESTS.replace("IMAGE", scenario.cluster().pause_image()));
     scenario.run(SYNC);
     scenario.run("for pod in db-0 db-1; do kubectl -n shop exec $pod -- sh -c \"echo order-$pod > /data/rows\"; done");
     scenario.protect_cluster("");

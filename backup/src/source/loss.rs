@@ -74,8 +74,9 @@ pub struct ObjectRules {
     pub requirements: NamedPaths<Option<Vec<Vec<u8>>>>,
     /// The objects with which an object is deleted, besides its containers.
     pub owners: NamedPaths<Vec<Vec<u8>>>,
-    /// Whether the object with this path and content holds values, and most of them are empty.
-    pub is_blank: fn(&[u8], &[u8]) -> bool,
+    /// Whether the object with this path and content is no substitute for its lost version: most of its
+    /// values are empty, or it is a PVC.
+    pub is_useless: fn(&[u8], &[u8]) -> bool,
     /// Whether a change of the object at a path leaves it useless, given the old and the new content.
     /// A restore of the deleted object takes the old one.
     pub is_spoiled: fn(&[u8], &[u8], &[u8]) -> bool,
@@ -152,7 +153,7 @@ pub enum Damage {
     Corrupted,
     /// It has an unrelated value, which may be valid.
     Replaced,
-    /// It still exists, but its values are empty.
+    /// It still exists, but its values are empty, or it has lost its volume.
     Blanked,
 }
 

@@ -281,6 +281,9 @@ impl ItemKind {
     }
 }
 
+/// The extended attribute with the fingerprint of a record's value.
+pub const RECORD_VALUE: &str = "value";
+
 impl Item {
     /// Returns whether two items have the same content, regardless of where it is stored.
     pub fn same_content(&self, other: &Self) -> bool {
@@ -290,8 +293,26 @@ impl Item {
         };
         self.size == other.size
             && self.link_target == other.link_target
-            && (self.kind != ItemKind::Record || self.xattrs == other.xattrs)
+            && (self.kind != ItemKind::Record
+                || self.identifying_xattrs().eq(other.identifying_xattrs()))
             && self.content.iter().map(stored).eq(other.content.iter().map(stored))
+    }
+
+    /// Returns the attributes that identify a record's content. Older agents omit [`RECORD_VALUE`].
+    fn identifying_xattrs(&self) -> impl Iterator<Item = &Xattr> {
+        self.xattrs.iter().filter(|it| it.name != RECORD_VALUE.as_bytes())
+    }
+
+    /// Returns the fingerprint of a record's value, if its content has more than a restore reproduces.
+    pub fn record_value(&self) -> Option<&[u8]> {
+        let value = self.xattrs.iter().find(|it| it.name == RECORD_VALUE.as_bytes());
+        value.filter(|_| self.kind == ItemKind::Record).map(|it| &it.value[..])
+    }
+
+    /// Returns whether one item is as good as a restore of the other.
+    pub fn same_value(&self, other: &Self) -> bool {
+        self.same_content(other)
+            || self.record_value().is_some_and(|it| other.record_value() == Some(it))
     }
 
     /// Returns whether two items are equal apart from their content.

@@ -52,7 +52,10 @@ pub(crate) fn content_hash(item: &Item) -> u64 {
     };
     let blobs: Vec<_> = item.content.iter().map(blob).collect();
     // A record is described by its attributes.
-    let attributes: Vec<_> = item.xattrs.iter().map(|attribute| &attribute.value).collect();
+    let attributes: Vec<&[u8]> = match item.record_value() {
+        Some(value) => vec![value],
+        None => item.xattrs.iter().map(|attribute| &attribute.value[..]).collect(),
+    };
     hash((item.size, blobs, &item.link_target, attributes))
 }
 
@@ -206,7 +209,13 @@ fn last_deletion(states: &[PartState], others: &mut Vec<Removal>) -> Option<Remo
         if is_halved(after) && is_current && !(0..after).any(is_restored) {
             return Some(removal);
         }
-        others.extend((lost > 0).then_some(removal));
+        // A recreated item may be as good as lost, such as a PVC with an empty volume.
+        let is_missed = |(name, item): &(&u64, &LiveItem)| {
+            !items(0).contains_key(name)
+                || is_current && !(0..after).any(|index| items(index).get(name) == Some(item))
+        };
+        let lost = removed().filter(is_missed).count();
+        others.extend((lost > 0).then_some(Removal { lost, ..removal }));
         after = before;
     }
     None

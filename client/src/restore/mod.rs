@@ -145,8 +145,8 @@ pub trait RestoreObserver {
     fn restores_deletions(&self, _window: DeletionWindow) {}
 
     /// Returns the command that repeats this restore for another period. Flags may be appended to it.
-    fn deletions_command(&self, cluster: &str, window: DeletionWindow) -> String {
-        crate::shell::restore_command(&[cluster.to_owned()], &window.to_args())
+    fn deletions_command(&self, cluster: &str, window: DeletionWindow) -> CommandLine {
+        window.apply_to(CommandLine::new(["restore", cluster].map(str::to_owned)))
     }
 
     /// Returns the instruction for selecting the backup `id` instead, for use in remedies.

@@ -280,10 +280,10 @@ impl RestoreObserver for SummaryRecorder<'_> {
         Ok(None)
     }
 
-    fn deletions_command(&self, cluster: &str, window: DeletionWindow) -> String {
+    fn deletions_command(&self, cluster: &str, window: DeletionWindow) -> CommandLine {
         let words =
             ["restore", cluster].map(str::to_owned).into_iter().chain(self.args.iter().cloned());
-        window.apply_to(CommandLine::new(words)).to_string()
+        window.apply_to(CommandLine::new(words))
     }
 
     fn repeated_args(&self) -> RepeatedArgs {

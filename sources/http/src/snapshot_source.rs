@@ -57,6 +57,8 @@ pub struct SnapshotEntryRecord {
     /// Human-readable summary. Never contains a value.
     pub about: String,
     pub mark: ContentFingerprint,
+    /// Set if `mark` also covers metadata that a restore cannot reproduce.
+    pub value_mark: Option<ContentFingerprint>,
     pub modified_ms: Option<u64>,
 }
 
@@ -82,6 +84,7 @@ impl SnapshotSource {
             of: None,
             about,
             mark: ContentFingerprint::default(),
+            value_mark: None,
             modified_ms: None,
         });
         Self {
@@ -131,7 +134,8 @@ impl SnapshotSource {
         let origin = path.is_empty().then_some((ORIGIN, &self.origin[..]));
         let of = record.of.map(|product| (OF, product.name().as_bytes()));
         let all = [(ABOUT, record.about.as_bytes()), (MARK, &record.mark)];
-        let all = all.into_iter().chain(of).chain(origin);
+        let value = record.value_mark.as_ref().map(|it| (bundle::RECORD_VALUE, &it[..]));
+        let all = all.into_iter().chain(of).chain(origin).chain(value);
         let xattr =
             |(name, value): (&str, &[u8])| Xattr { name: name.into(), value: value.to_vec() };
         let xattrs: Vec<Xattr> = all.map(xattr).collect();

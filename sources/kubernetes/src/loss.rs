@@ -1,5 +1,5 @@
-//! Loss detection rules for Kubernetes objects. Only the data of Secrets and ConfigMaps can count
-//! as overwritten, so rollouts and changed labels or annotations never do.
+//! Loss detection rules for Kubernetes objects. Only the data of Secrets and ConfigMaps, and the volume
+//! of a PVC, can count as overwritten, so rollouts and changed labels or annotations never do.
 
 use std::collections::BTreeMap;
 
@@ -35,9 +35,10 @@ pub(crate) const RULES: LossRules = LossRules {
             let owners = parse(path, content).map(|(name, object)| order::owners(&name, &object));
             owners.iter().flatten().map(ObjectName::path).collect()
         },
-        is_blank: |path, content| {
-            DATA_KINDS.iter().any(|kind| path.starts_with(kind))
-                && data(content).is_some_and(|data| is_blank(&data))
+        is_useless: |path, content| {
+            path.starts_with(CLAIMS)
+                || DATA_KINDS.iter().any(|kind| path.starts_with(kind))
+                    && data(content).is_some_and(|data| is_blank(&data))
         },
         is_spoiled,
         is_restored,
@@ -49,6 +50,8 @@ pub(crate) const RULES: LossRules = LossRules {
 
 /// Path prefixes of the objects that hold values.
 const DATA_KINDS: [&[u8]; 2] = [b"core/Secret/", b"core/ConfigMap/"];
+
+const CLAIMS: &[u8] = b"core/PersistentVolumeClaim/";
 
 /// Path prefixes of objects that controllers create and delete in normal operation.
 const TRANSIENT: [&str; 15] = [
@@ -86,6 +89,8 @@ fn comparison(item: &Item) -> Option<Comparison> {
         Some(Comparison::Document(compare_secrets))
     } else if path.starts_with(b"core/ConfigMap/") {
         Some(Comparison::Document(compare_config_maps))
+    } else if path.starts_with(CLAIMS) {
+        Some(Comparison::Document(compare_claims))
     } else {
         Some(Comparison::Presence)
     }
@@ -135,11 +140,12 @@ fn is_restored(path: &[u8], old: &[u8], new: &[u8]) -> bool {
         if order::account_of(&name, &object).is_some() {
             json_fields::remove(&mut object, "/data");
         }
-        Some((name.kind, normalize::encode(&object)))
+        Some((name.kind, object))
     };
-    comparable(old)
-        .zip(comparable(new))
-        .is_some_and(|((kind, old), (_, new))| assigned_fields::is_same(&kind, &new, &old))
+    comparable(old).zip(comparable(new)).is_some_and(|((kind, old), (_, new))| {
+        is_reattached(&old, &new)
+            || assigned_fields::is_same(&kind, &normalize::encode(&new), &normalize::encode(&old))
+    })
 }
 
 fn place(path: &[u8]) -> ItemPlace {
@@ -191,6 +197,21 @@ fn filled_values(data: &Data) -> usize {
 /// keys is how a rotation ends.
 fn is_blank(data: &Data) -> bool {
     2 * filled_values(data) <= data.len()
+}
+
+/// A PVC without its volume is blank. A StatefulSet recreates its PVCs so quickly that no backup may
+/// show their deletion.
+fn compare_claims(old: &[u8], new: &[u8]) -> Option<Damage> {
+    let (old, new): (Value, Value) =
+        (serde_json::from_slice(old).ok()?, serde_json::from_slice(new).ok()?);
+    let volume = old["spec"]["volumeName"].as_str()?;
+    (new["spec"]["volumeName"] != volume && !is_reattached(&old, &new)).then_some(Damage::Blanked)
+}
+
+/// Returns whether a restore has replaced the `old` PVC on purpose.
+fn is_reattached(old: &Value, new: &Value) -> bool {
+    let volume = old["spec"]["volumeName"].as_str();
+    assigned_fields::replaced_volume(new).is_some_and(|it| volume == Some(it))
 }
 
 /// A Secret is overwritten when at least half of its values are. A renewed certificate or key is an edit.
@@ -276,6 +297,15 @@ mod tests {
         let (path, old) = (b"core/PersistentVolumeClaim/shop/data", claim("old", json!(["a"])));
         assert!(is_restored(path, &old, &claim("old", json!(["b"]))));
         assert!(!is_restored(path, &old, &claim("empty", json!(["a"]))));
+        assert_eq!(compare_claims(&old, &claim("", json!([]))), Some(Damage::Blanked));
+        assert_eq!(compare_claims(br#"{"spec": {}}"#, &old), None);
+        let metadata = json!({"annotations": {normalize::REPLACED_ANNOTATION: "old"}});
+        let rescued = json!({"metadata": metadata, "spec": {"volumeName": "older"}}).to_string();
+        assert!(
+            compare_claims(&old, rescued.as_bytes()).is_none()
+                && is_restored(path, &old, rescued.as_bytes())
+        );
+        assert_eq!(compare_claims(&old, &claim("old", json!([]))), None);
     }
 
     #[test]

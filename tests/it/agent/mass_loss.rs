@@ -210,7 +210,11 @@ async fn loss_of_a_required_secret_is_confirmed_without_another_backup() {
     let container =
         json!({"name": "web", "image": "web", "envFrom": [{"secretRef": {"name": "plan-used"}}]});
     let labels = json!({"app": "web"});
-    let template = json!({"metadata": {"labels": labels}, "spec": {"containers": [container]}});
+    let claims = "/api/v1/namespaces/shop/persistentvolumeclaims";
+    let claim = |volume: &str| json!({"metadata": {"name": "plan"}, "spec": {"volumeName": volume, "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}});
+    server.create(claims, &claim("full")).await;
+    let volumes = json!([{"name": "data", "persistentVolumeClaim": {"claimName": "plan"}}]);
+    let template = json!({"metadata": {"labels": labels}, "spec": {"containers": [container], "volumes": volumes}});
     let spec = json!({"selector": {"matchLabels": labels}, "template": template});
     server.create(deployments, &json!({"metadata": {"name": "web"}, "spec": spec})).await;
     agent.backup().await;
@@ -219,9 +223,17 @@ async fn loss_of_a_required_secret_is_confirmed_without_another_backup() {
     agent.backup().await;
     assert_eq!(losses(&agent).await, []);
     server.delete(&format!("{secrets}/plan-used")).await;
+    server.delete(&format!("{claims}/plan")).await;
+    let mut terminating = server.get(&format!("{claims}/plan")).await;
+    terminating["metadata"]["finalizers"] = json!([]);
+    server.request("PUT", &format!("{claims}/plan"), Some(&terminating)).await.unwrap();
+    server.create(claims, &claim("empty")).await;
     let newest = agent.backup().await;
     assert_eq!(severity(&agent, DELETION).await, "info");
     reinstall(&mut agent).await;
+    agent.stop().await;
+    agent.start().await;
+    agent.backup().await;
     let confirmed =
         async || Some(finding(&agent, DELETION).await).filter(|it| it["severity"] == "warning");
     let found =
@@ -233,7 +245,11 @@ async fn loss_of_a_required_secret_is_confirmed_without_another_backup() {
             .contains("(rule: a workload requires a lost object, kinds: Secret)"),
         "{found}"
     );
-    assert_eq!((losses(&agent).await.len(), &found["loss"]["end_point"]), (1, &json!(newest)));
+    assert_eq!((losses(&agent).await.len(), &found["loss"]["end_point"]), (2, &json!(newest)));
+    until_true("the PVC's loss is confirmed", async || {
+        severity(&agent, OVERWRITE).await == "warning"
+    })
+    .await;
 }
 
 #[tests::second_tier]

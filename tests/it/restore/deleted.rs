@@ -120,6 +120,7 @@ async fn deleted_release_returns_deployed_and_without_its_hook() {
     else {
         return;
     };
+    let mut backups = Vec::new();
     for step in [
         "helm4 create web; helm4 install web web -n shop; kubectl create secret generic db --from-literal password=leaked",
         "kubectl delete secret db",
@@ -129,15 +130,27 @@ async fn deleted_release_returns_deployed_and_without_its_hook() {
         "helm4 uninstall web -n shop; kubectl delete job/hook secret/db",
     ] {
         shell.run(step).await;
-        shell.agent.backup().await;
+        backups.push(shell.agent.backup().await);
     }
-    let report =
-        shell.restore("--deleted --since 1h --on-conflict overwrite").await.success().json();
+    let (blanked, report) = (
+        backups[3],
+        shell.restore("--deleted --since 1h --on-conflict overwrite").await.success().json(),
+    );
     assert_mentions(&report["deleted"]["caveats"], &["Job/shop/hook", "may-have-finished"]);
     shell.agent.backup().await;
     assert_eq!(shell.restore("--deleted --since 1h --on-conflict overwrite").await.exit, 5);
     let state = "helm4 upgrade web web -n shop >/dev/null; kubectl get jobs -o name; kubectl get secret db -o jsonpath={.data.password} | base64 -d";
     assert_eq!(shell.run(state).await, "rotated");
+
+    // Helm's own pruning is not an accident, and a blanked version is not restored silently.
+    shell.agent.backup().await;
+    shell.run("helm4 upgrade web web -n shop --history-max 2").await;
+    shell.agent.backup().await;
+    assert_eq!(shell.restore("--deleted --since 1h").await.exit, 5);
+    let blank = shell
+        .restore(&format!("--backup {blanked} secret/db -n shop --on-conflict overwrite --dry-run"))
+        .await;
+    assert_mentions(blank.success().stdout, &["only empty values"]);
 }
 
 async fn restore_into(agent: &Agent, target: &[&str]) -> CliOutput {
@@ -172,6 +185,9 @@ async fn deleted_vault_secrets_have_one_plan_and_one_undo() {
     for (name, value) in [("first", "old"), ("second", "last"), ("kept", "new")] {
         assert_eq!(vault.get(&format!("secret/{name}")).await["is"], value, "{report}");
     }
+    // The restored secrets have new versions, and still count as restored.
+    back_up_complete(&agent).await;
+    assert_eq!(restore_into(&agent, &[&["--to-vault"], &access[..]].concat()).await.exit, 5);
     let undone = undo(&agent, &report, &access).await.success().json();
     assert_eq!(undone["targets"].as_array().unwrap().len(), 2, "{undone}");
     for name in ["first", "second"] {

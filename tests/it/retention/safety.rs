@@ -178,7 +178,7 @@ async fn invariant_b6_last_good_backup_survives_every_agent_release() {
         let is_listed =
             |hold: &Value| hold["point"] == format!("{cluster}@1") && hold["finding"].is_string();
         assert!(holds.as_array().expect("a list").iter().any(is_listed), "{holds}");
-        (cluster, agent)
+        (cluster, (agent, source))
     });
     let agents = futures::future::join_all(trials).await;
 
@@ -190,7 +190,7 @@ async fn invariant_b6_last_good_backup_survives_every_agent_release() {
             assert_eq!(warnings.contains(cluster), is_outdated, "{cluster}: {warnings}");
         }
     }
-    for (cluster, _) in &agents {
+    for (cluster, (agent, source)) in &agents {
         for finding in findings_holding_first_backup(cli, cluster).await {
             let field = |name: &str| finding[name].as_str().expect("text");
             let mut clear = vec!["finding", "clear", "--cluster", cluster, "--kind", field("kind")];
@@ -208,6 +208,10 @@ async fn invariant_b6_last_good_backup_survives_every_agent_release() {
             assert!(hold["finding"].is_null() && cluster != "cluster-0", "{hold}");
             continue;
         }
+        // The largest recent backup is kept regardless of the findings.
+        fill(source);
+        std::fs::write(source.join("added"), "more").expect("written");
+        agent.backup().await;
         until_true("the released backup is pruned", async || {
             !backup_sequences(cli, cluster).await.contains(&1)
         })

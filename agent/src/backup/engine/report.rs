@@ -113,8 +113,11 @@ impl Engine {
                 has_suspects.notified().await;
                 continue;
             }
-            tokio::time::sleep(delay.unwrap_or_default().max(CONFIRMATION_PAUSE)).await;
-            is_reported = Box::pin(engine.lock().await.loss_check().review()).await;
+            // Each backup can change the delay, which is unknown before the first one after a start.
+            let pause = delay.unwrap_or_default().max(CONFIRMATION_PAUSE);
+            if tokio::time::timeout(pause, has_suspects.notified()).await.is_err() {
+                is_reported = Box::pin(engine.lock().await.loss_check().review()).await;
+            }
         }
     }
 

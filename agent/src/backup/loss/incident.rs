@@ -280,10 +280,10 @@ impl LossIncident {
             _ if self.is_unconfirmed => {
                 format!("{summary}; this becomes a warning if it lasts for two minutes; {backups}")
             }
-            _ if self.is_dismissed() => format!(
-                "{summary}; no running workload or requirement of one stayed lost; {backups}"
-            ),
-            (_, true) => format!("{summary}; they were short-lived or temporary; {backups}"),
+            _ if self.is_dismissed() => {
+                format!("{summary}; no workload was harmed for two minutes; {backups}")
+            }
+            (_, true) => format!("{summary}; they were new or temporary; {backups}"),
             _ if self.is_recreated => {
                 format!("{summary}; some were recreated with other content; {backups}")
             }
@@ -401,13 +401,12 @@ pub(super) fn finding(context: &FindingContext<'_>, all: &[&LossIncident]) -> Op
         (true, _) if has_volumes => {
             "check the data in the volumes, which backups do not include. To release the backup now, run `strongroom finding clear`".to_owned()
         }
-        _ if first.is_unconfirmed => format!("if this was not intended, run `strongroom restore {arguments}`"),
         (true, _) => {
             "no action is needed. To release the backup now, run `strongroom finding clear`"
                 .to_owned()
         }
         (_, true) => {
-            format!("no action is needed. To get them back, run `strongroom restore {arguments}`")
+            format!("if this was not intended, run `strongroom restore {arguments}`")
         }
         _ if first.part.is_none() && first.is_recreated => format!(
             "if this was not intended, run `strongroom restore {arguments}`. If it was, or if that restore \

@@ -278,7 +278,7 @@ impl SourceLedger {
                     && origins.get(&content).is_some_and(|all| all.len() > 1)
                     && !is_log(step, item);
                 let found = match comparison {
-                    Some(Comparison::Value) => Some(Damage::Replaced),
+                    Some(Comparison::Value) => (!item.same_value(new)).then_some(Damage::Replaced),
                     _ => change.index.and_then(|index| sampled.get(&index).copied()),
                 };
                 // A new label or annotation is not a new value.

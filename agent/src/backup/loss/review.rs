@@ -230,7 +230,7 @@ impl LossCheck<'_> {
                 None => lost.rule == Some(LossRule::Workload) || required.contains(&lost.name),
                 Some(item) if required.contains(&lost.name) => {
                     let content = read(source.reader, item).await?;
-                    content.is_some_and(|it| (source.objects.is_blank)(&item.key.path, &it))
+                    content.is_some_and(|it| (source.objects.is_useless)(&item.key.path, &it))
                 }
                 Some(_) => false,
             };

@@ -37,6 +37,9 @@ impl ItemHasher {
     }
 
     pub(super) fn content(&self, item: &Item) -> u64 {
+        if let Some(value) = item.record_value() {
+            return self.hash([value]);
+        }
         let blobs = item.content.iter().filter_map(|piece| match piece {
             Piece::Blob { id, .. } => Some(&id.as_bytes()[..]),
             Piece::Hole { .. } => None,

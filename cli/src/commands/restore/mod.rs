@@ -416,8 +416,8 @@ impl RestoreObserver for RestorePrinter<'_> {
         self.window.set(Some(DeletionWindow { takes_all_groups: true, ..window }));
     }
 
-    fn deletions_command(&self, cluster: &str, window: DeletionWindow) -> String {
-        window.apply_to(command_line::command(self.words(), &["--cluster", cluster])).to_string()
+    fn deletions_command(&self, cluster: &str, window: DeletionWindow) -> CommandLine {
+        window.apply_to(command_line::command(self.words(), &["--cluster", cluster]))
     }
 
     fn repeated_args(&self) -> RepeatedArgs {

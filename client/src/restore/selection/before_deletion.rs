@@ -311,13 +311,14 @@ impl DeletionSearch {
             {
                 warnings.extend(largest.map(|removal| {
                     format!(
-                        "{} has {} that the newest backup lacks. To restore such items, select \
-                         them by name, or restore from that backup",
+                        "{} has {} that the newest backup lacks or has only recreated. To restore such \
+                         items, select them by name, or restore from that backup",
                         id(removal.before),
                         count(removal.lost as u64, "selected item")
                     )
                 }));
-                "it is the newest backup, and no earlier deletion of the selection remains to be undone"
+                "it is the newest backup, and no deletion of at least half of the selection remains to be \
+                 undone. To find smaller ones, pass --deleted --since TIME instead of --at"
                     .to_owned()
             }
             _ => "in later backups, selected items are missing or being deleted".to_owned(),

@@ -17,6 +17,7 @@ use super::deletion_caveats::{DeletionCaveat, DeletionsView, titles};
 use super::history::SelectionPart;
 use super::loss::RecordedLoss;
 use super::lost_versions::{Aftermath, ItemHistories, LostVersion, cover};
+use crate::backup::items::filter::path_of;
 use crate::backup::items::targets::{
     defined_namespace, is_deleted, object_name, pattern, target_of, usual_target_flag,
 };
@@ -120,7 +121,7 @@ pub(crate) async fn find(context: &RestoreContext<'_>) -> Result<Option<LostItem
     }
     history.skip_spoiled(&mut versions).await?;
     versions.retain(|it| loss.is_some() || it.successor.is_none());
-    let (versions, mut unreadable) = history.filter_contents(versions, &parts).await?;
+    let (mut versions, mut unreadable) = history.filter_contents(versions, &parts).await?;
     let is_inside = |place: usize| match (&loss, window) {
         (Some(loss), _) => loss.has(timeline.backups[place].info.sequence),
         (_, window) => window.is_some_and(|it| timeline.is_within(place, it.since, it.until)),
@@ -141,6 +142,12 @@ pub(crate) async fn find(context: &RestoreContext<'_>) -> Result<Option<LostItem
     };
     unreadable.retain(|it| is_inside(it.shown));
     view.add(context, DeletionCaveat::Unreadable, &items(&unreadable), "");
+    // Helm prunes a release's history in every upgrade.
+    let mut revisions: Vec<_> = versions
+        .extract_if(.., |it| !history.names_items() && histories.has_later_revision(it.item))
+        .collect();
+    revisions.retain(|it| is_inside(it.shown) && it.successor.is_none());
+    view.add(context, DeletionCaveat::EarlierRevision, &items(&revisions), "");
     let (inside, outside): (Vec<_>, Vec<_>) =
         versions.into_iter().partition(|it| is_inside(it.shown));
     let chosen = match (&loss, window) {
@@ -272,12 +279,15 @@ impl<'a> History<'a> {
     /// Returns whether an object comes and goes in normal operation, as a Job does, and the user has
     /// not asked for it.
     fn is_transient(&self, item: &Item) -> bool {
-        let (request, query) = (&self.context.request, &self.context.request.objects);
         sources::kind_of_object(item).is_some_and(|kind| (kind.loss.comparison)(item).is_none())
             && ObjectFilter::helm_release_of(item).is_none()
-            && query.names.is_empty()
-            && query.kinds.is_empty()
-            && request.include.is_empty()
+            && !self.names_items()
+    }
+
+    /// Returns whether the user has selected items by name, kind or pattern.
+    fn names_items(&self) -> bool {
+        let (request, query) = (&self.context.request, &self.context.request.objects);
+        !query.names.is_empty() || !query.kinds.is_empty() || !request.include.is_empty()
     }
 
     /// Removes and reports the versions that no target can restore, or that must not run again.
@@ -306,10 +316,33 @@ impl<'a> History<'a> {
         let others: Vec<_> = versions
             .extract_if(.., |it| target_of(&self.context.request.targets, it.item).is_none())
             .collect();
-        let others =
-            Vec::from_iter(items(&others).into_iter().filter(|it| it.kind != ItemKind::Directory));
-        let advice = format!(". Restore them with {}", usual_target_flag(others.iter().copied()));
-        view.add(self.context, DeletionCaveat::OtherTarget, &others, &advice);
+        let mut others = items(&others);
+        others.retain(|it| it.kind != ItemKind::Directory);
+        let flag = |item: &Item| usual_target_flag([item].into_iter());
+        others.sort_by_key(|it| flag(it));
+        for own in others.chunk_by(|a, b| flag(a) == flag(b)) {
+            let advice = format!(". Restore them with {}", flag(own[0]));
+            view.add(self.context, DeletionCaveat::OtherTarget, own, &advice);
+        }
+    }
+
+    /// Splits deletions into those that followed each other closely. The oldest come first.
+    fn groups<'v>(&self, versions: &'v mut Versions<'a>) -> Vec<&'v [LostVersion<'a>]> {
+        versions.sort_by_key(|it| std::cmp::Reverse(it.shown));
+        let is_close = |a: &LostVersion<'_>, b: &LostVersion<'_>| {
+            self.time(b.shown).millis_since(self.time(a.shown)) <= GROUP_GAP_MILLIS
+        };
+        versions.chunk_by(is_close).collect()
+    }
+
+    fn name_other_versions(&self, items: &[&Item], view: &mut DeletionsView) {
+        let Some(first) = items.first() else { return };
+        let name = plain(&quoted(&path_of(first)));
+        let advice = format!(
+            ". To compare them, run a command such as `strongroom history {name} --cluster {}`",
+            self.cluster
+        );
+        view.add(self.context, DeletionCaveat::OtherVersions, items, &advice);
     }
 
     fn window_of(&self, versions: &[LostVersion<'_>], takes_all_groups: bool) -> DeletionWindow {
@@ -335,14 +368,10 @@ impl<'a> History<'a> {
             inside.iter().map(|it| (&it.item.key, is_back(it))).collect();
         inside.retain(|it| !is_back(it));
         let superseded: Vec<_> = inside.extract_if(.., |it| last[&it.item.key]).collect();
-        view.add(self.context, DeletionCaveat::OtherVersions, &items(&superseded), "");
+        self.name_other_versions(&items(&superseded), view);
         self.keep_restorable(&mut inside, view);
-        inside.sort_by_key(|it| std::cmp::Reverse(it.shown));
-        let is_close = |a: &LostVersion<'_>, b: &LostVersion<'_>| {
-            self.time(b.shown).millis_since(self.time(a.shown)) <= GROUP_GAP_MILLIS
-        };
-        let groups: Vec<&[LostVersion<'_>]> = inside.chunk_by(is_close).collect();
-        let mut chosen = &inside[..];
+        let groups = self.groups(&mut inside);
+        let mut chosen = &groups.concat()[..];
         if groups.len() > 1 && !window.takes_all_groups {
             let describe = |group: &&[LostVersion<'_>]| {
                 let (time, number) = (
@@ -356,13 +385,11 @@ impl<'a> History<'a> {
                 DeletionGroup { window: self.window_of(group, false), description }
             };
             let described: Vec<DeletionGroup> = groups.iter().map(describe).collect();
-            chosen = match observer
-                .choose_deletions(&described)?
-                .and_then(|index| groups.get(index))
-            {
-                Some(group) => group,
-                None => return Err(self.choice_error(&described, self.window_of(&inside, true))),
-            };
+            chosen =
+                match observer.choose_deletions(&described)?.and_then(|index| groups.get(index)) {
+                    Some(group) => group,
+                    None => return Err(self.choice_error(&described, self.window_of(chosen, true))),
+                };
         }
         // A deletion can straddle an end of the window, or be recorded only by a later backup.
         let is_near = |it: &LostVersion<'_>| match window
@@ -433,31 +460,37 @@ impl<'a> History<'a> {
         chosen: &[LostVersion<'a>],
         view: &mut DeletionsView,
     ) {
-        let keys: HashSet<&ItemKey> = chosen.iter().map(|it| &it.item.key).collect();
+        let chosen: HashMap<&ItemKey, &Item> =
+            chosen.iter().map(|it| (&it.item.key, it.item)).collect();
         others.retain(|it| it.successor.is_none() && it.item.kind != ItemKind::Directory);
-        let repeated: Vec<_> = others.extract_if(.., |it| keys.contains(&it.item.key)).collect();
-        view.add(self.context, DeletionCaveat::OtherVersions, &items(&repeated), "");
-        others.retain(|it| it.aftermath == Aftermath::Missing && !self.is_transient(it.item));
-        let window = self.window_of(chosen, false);
-        others.sort_by_key(|it| {
-            window
-                .since
-                .millis_since(self.time(it.shown))
-                .max(self.time(it.shown).millis_since(window.until.unwrap_or_default()))
+        let mut repeated: Vec<_> =
+            others.extract_if(.., |it| chosen.contains_key(&it.item.key)).collect();
+        repeated.retain(|it| !it.item.same_value(chosen[&it.item.key]));
+        self.name_other_versions(&items(&repeated), view);
+        others.retain(|it| {
+            it.aftermath == Aftermath::Missing
+                && !self.is_transient(it.item)
+                && target_of(&self.context.request.targets, it.item).is_some()
         });
-        let mut command =
-            self.context.observer.deletions_command(self.cluster, self.window_of(&others, true));
-        let advice = if others.iter().any(|it| it.places.is_none()) {
-            ". `strongroom find --deleted` shows when their deletion began".to_owned()
-        } else if others.len() > SUGGESTED_MAX || !self.context.request.objects.names.is_empty() {
-            format!(". To preview their restore, run `{command} --dry-run`")
-        } else {
-            let patterns =
-                others.iter().map(|it| pattern(it.item, &self.timeline.backups[it.shown].info));
-            command.extend(patterns.map(|it| format!(" --include {}", plain(&quoted(&it)))));
-            format!(". To restore them too, run `{command}`")
-        };
-        view.add(self.context, DeletionCaveat::NotSelected, &items(&others), &advice);
+        for group in self.groups(&mut others) {
+            let command =
+                self.context.observer.deletions_command(self.cluster, self.window_of(group, true));
+            let advice = if group.iter().any(|it| it.places.is_none()) {
+                ". `strongroom find --deleted` shows when their deletion began".to_owned()
+            } else if group.len() > SUGGESTED_MAX || !self.context.request.objects.names.is_empty()
+            {
+                format!(". To preview their restore, run `{}`", command.previewed())
+            } else {
+                let command = group.iter().fold(command, |command, it| {
+                    command.with(&[
+                        "--include",
+                        &pattern(it.item, &self.timeline.backups[it.shown].info),
+                    ])
+                });
+                format!(". To select what is omitted, run `{}`", plain(&command.to_string()))
+            };
+            view.add(self.context, DeletionCaveat::NotSelected, &items(group), &advice);
+        }
     }
 
     async fn select_loss(
@@ -498,8 +531,10 @@ impl<'a> History<'a> {
             ". To keep an item, pass --exclude",
         );
         chosen.append(&mut changes);
-        let edited: Vec<_> =
-            chosen.extract_if(.., |it| it.aftermath == Aftermath::Edited).collect();
+        // The other versions of such an item are the damaged ones that its restore replaced.
+        let edited = chosen.iter().filter(|it| it.aftermath == Aftermath::Edited);
+        let edited: HashSet<&ItemKey> = edited.map(|it| &it.item.key).collect();
+        let edited: Vec<_> = chosen.extract_if(.., |it| edited.contains(&it.item.key)).collect();
         view.add(self.context, DeletionCaveat::RestoredBefore, &items(&edited), "");
         self.keep_restorable(&mut chosen, view);
         // An earlier deletion of a chosen item is not worth a warning.
@@ -509,10 +544,14 @@ impl<'a> History<'a> {
                 || loss.precedes(self.timeline.backups[it.shown].info.sequence)
         });
         others.retain(|it| {
-            loss.is_near(it.item, false)
+            loss.is_near(it.item)
                 && loss.start_time.millis_since(self.time(it.shown)) <= LOSS_LEAD_MILLIS
         });
-        others.extend(unrelated.into_iter().filter(|it| loss.is_near(it.item, true)));
+        // An item that was regenerated meanwhile may be as much of a loss as a missing one.
+        others.extend(unrelated.into_iter().map(|it| match it.aftermath {
+            Aftermath::Different => LostVersion { aftermath: Aftermath::Missing, ..it },
+            _ => it,
+        }));
         self.name_omitted(others, &chosen, view);
         Ok(chosen)
     }
@@ -536,14 +575,15 @@ impl<'a> History<'a> {
                 })
             };
             let version = version.or(versions.iter().find(is_after_evidence)).or(versions.last());
-            repeated.extend(
-                version
-                    .map(|it| it.item)
-                    .filter(|item| versions.iter().any(|it| !it.item.same_content(item))),
-            );
+            // A version that a restore of the chosen one has replaced is not a loss.
+            let has_rival = |item: &&Item| {
+                let sides = |it: &LostVersion<'a>| it.successor.into_iter().chain([it.item]);
+                versions.iter().any(|it| sides(it).all(|side| !side.same_value(item)))
+            };
+            repeated.extend(version.map(|it| it.item).filter(has_rival));
             chosen.extend(version.cloned());
         }
-        view.add(context, DeletionCaveat::OtherVersions, &repeated, "");
+        self.name_other_versions(&repeated, view);
         let after_gaps = chosen.iter().filter(|it| {
             self.timeline.follows_gap(it.shown) && it.item.kind != ItemKind::Directory
         });
@@ -587,7 +627,9 @@ impl<'a> History<'a> {
                         "nothing to restore: no selected item that was deleted in this window is missing from the newest backup, {id} of {time}"
                     ),
                     format!(
-                        "widen the window or the selection. If the items were deleted after that backup, restore them from {id}, which has them"
+                        "check the window and the selection. If a deletion is still under way, or began after \
+                         that backup, run this at once, which also keeps endangered volumes:\n    {}",
+                        context.observer.restore_command(&id)
                     ),
                 ),
             };

@@ -24,6 +24,7 @@ pub enum DeletionCaveat {
     NotSelected,
     OtherTarget,
     MayHaveFinished,
+    EarlierRevision,
     RestoredBefore,
     OtherVersions,
     ChangedSince,
@@ -37,17 +38,24 @@ impl DeletionCaveat {
                 "this restore omits {items} whose last version is not in a backup that it can use"
             ),
             Self::NotSelected => {
-                format!("this restore omits {items} that went missing outside its window or scope")
+                format!(
+                    "this restore omits {items} that the history shows as lost outside its window or scope"
+                )
             }
             Self::OtherTarget => format!("this restore omits {items} that its target cannot take"),
             Self::MayHaveFinished => {
                 format!("this restore omits {items} that may have finished, and would run again")
             }
+            Self::EarlierRevision => {
+                format!(
+                    "this restore omits {items} from the history of Helm releases that still exist"
+                )
+            }
             Self::RestoredBefore => {
                 format!("this restore omits {items} that reappeared and then changed")
             }
             Self::OtherVersions => {
-                format!("`strongroom history` shows other lost versions of {items}")
+                format!("this restore omits other lost versions of {items}")
             }
             Self::ChangedSince => format!(
                 "overwriting also reverts the changes that were made after the loss to {items}"
@@ -89,8 +97,10 @@ impl DeletionsView {
         items: &[&Item],
         advice: &str,
     ) {
-        let mut seen = HashSet::new();
-        let items = Vec::from_iter(items.iter().copied().filter(|it| seen.insert(&it.key)));
+        let named = self.caveats.iter().filter(|it| it.reason == reason);
+        let mut seen: HashSet<_> = named.map(|it| (it.source.clone(), it.path.clone())).collect();
+        let is_new = |it: &&Item| seen.insert((it.key.source.clone(), path_of(it)));
+        let items = Vec::from_iter(items.iter().copied().filter(is_new));
         if !items.is_empty() {
             let text = reason.describe(&count(items.len() as u64, "item"));
             context

@@ -154,15 +154,12 @@ impl RecordedLoss {
         has_deletion(&self.scope, item)
     }
 
-    /// Returns whether an item that is not part of the loss is worth naming: it is in one of the
-    /// loss's namespaces or folders, or is a cluster-scoped object that was deleted `is_meanwhile`.
-    pub(super) fn is_near(&self, item: &Item, is_meanwhile: bool) -> bool {
+    /// Returns whether an item that is not part of the loss is in one of its namespaces or folders.
+    pub(super) fn is_near(&self, item: &Item) -> bool {
         let place = (self.rules().place)(&item.key.path);
         (self.rules().comparison)(item).is_some()
-            && match place.area.is_empty() {
-                true => is_meanwhile || self.scope.has(&place),
-                false => self.scope.has_area(&place.area),
-            }
+            && (self.scope.has(&place)
+                || !place.area.is_empty() && self.scope.has_area(&place.area))
     }
 
     /// Returns the test for whether a change belongs to the loss, given all changes in its window. An
@@ -211,7 +208,7 @@ fn lost_items<'a>(
     {
         None => has_deletion(scope, old),
         Some(new) => {
-            !new.same_content(old)
+            !new.same_value(old)
                 && scope.has_area(&(rules.place)(&old.key.path).area)
                 && is_overwritten(scope, old, new)
         }
@@ -258,7 +255,7 @@ pub(super) async fn overlap(
     };
     let (lost, still_lost) = (keys(after), keys(chosen));
     let is_missing = |item: &&Item| {
-        let is_replaced = item_in(chosen, &item.key).is_some_and(|now| !now.same_content(item));
+        let is_replaced = item_in(chosen, &item.key).is_some_and(|now| !now.same_value(item));
         lost.contains(&item.key) && (is_replaced || still_lost.contains(&item.key))
     };
     let selected = intact_backup::survey(search.request, &before).await?.selected;

@@ -6,6 +6,7 @@ use std::ops::RangeInclusive;
 
 use backup::history::ItemChangeKind;
 use bundle::{Completeness, Item, ItemKey, ItemKind};
+use source_kubernetes::ObjectFilter;
 use sources::history::{ItemVersionRun, Timeline};
 
 use crate::backup::compare::lifetime::{ItemRuns, is_live, lifetimes_with, run_at, was_read};
@@ -80,6 +81,27 @@ impl<'t> ItemHistories<'t> {
             .any(|run| sources::kind_of_object(run.item).is_some() && is_terminating(run))
     }
 
+    /// Returns whether an item is a Helm record, and the newest backup has a later one of its release.
+    pub(super) fn has_later_revision(&self, item: &Item) -> bool {
+        let split = |key: &ItemKey| -> Option<(ItemKey, u64)> {
+            let (release, revision) = str::from_utf8(&key.path).ok()?.rsplit_once(".v")?;
+            Some((
+                ItemKey { source: key.source.clone(), path: release.into() },
+                revision.parse().ok()?,
+            ))
+        };
+        let record = ObjectFilter::helm_release_of(item).and_then(|_| split(&item.key));
+        record.is_some_and(|(release, revision)| {
+            let following = self.runs.range::<&ItemKey, _>(&release..);
+            following.take_while(|(key, _)| key.path.starts_with(&release.path)).any(
+                |(key, runs)| {
+                    split(key).is_some_and(|it| it.0 == release && it.1 > revision)
+                        && is_live(&self.live_runs(runs)[0])
+                },
+            )
+        })
+    }
+
     /// Returns the backups in which an object's namespace, CRD or owner was terminating.
     fn doomed(&self, item: &Item, depth: usize) -> Vec<RangeInclusive<usize>> {
         let Some(kind) = sources::kind_of_object(item).filter(|_| depth < OWNER_DEPTH_MAX) else {
@@ -137,9 +159,8 @@ impl<'t> ItemHistories<'t> {
             let present =
                 || runs.iter().filter(move |run| is_present && run.first < since && is_live(run));
             let lost = |run: &ItemVersionRun<'t>, shown: usize| {
-                let mut later = present()
-                    .filter(|it| it.first <= shown)
-                    .map(|it| it.item.same_content(run.item));
+                let mut later =
+                    present().filter(|it| it.first <= shown).map(|it| it.item.same_value(run.item));
                 let aftermath = match later.next() {
                     None => Aftermath::Missing,
                     Some(true) => Aftermath::Same,
@@ -167,7 +188,7 @@ impl<'t> ItemHistories<'t> {
                 all.push(LostVersion { gone: removal.map(|it| it.first), ..lost(run, shown) });
             }
             for [new, old] in runs.array_windows() {
-                if is_live(new) && is_live(old) && !new.item.same_content(old.item) {
+                if is_live(new) && is_live(old) && !new.item.same_value(old.item) {
                     all.push(LostVersion { successor: Some(new.item), ..lost(old, new.first) });
                 }
             }

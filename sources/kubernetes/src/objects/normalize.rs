@@ -34,6 +34,10 @@ const BINDING_ANNOTATIONS: [&str; 5] = [
 /// The annotation that records the reclaim policy of a volume that a restore has set to `Retain`.
 pub(crate) const RECLAIM_ANNOTATION: &str = "strongroom.internal/reclaim-policy";
 
+/// The annotation with the volume that a PVC had before a restore replaced it. Backups keep it, to
+/// distinguish that from a loss.
+pub(crate) const REPLACED_ANNOTATION: &str = "strongroom.internal/replaced-volume";
+
 /// Removes server-set fields from an object. `status` is kept if `keep_status` is set.
 pub(crate) fn normalize(kind: &KindName, object: &mut Value, keep_status: bool) {
     let Some(object) = object.as_object_mut() else { return };

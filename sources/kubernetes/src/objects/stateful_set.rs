@@ -22,3 +22,8 @@ pub(crate) fn ordinals(set: &Value) -> Range<u64> {
     let start = set["spec"]["ordinals"]["start"].as_u64().unwrap_or(0);
     start..start + set["spec"]["replicas"].as_u64().unwrap_or(1)
 }
+
+/// Returns a field of the retention policy, such as `whenScaled`.
+pub(crate) fn retention<'a>(set: &'a Value, field: &str) -> Option<&'a str> {
+    set["spec"]["persistentVolumeClaimRetentionPolicy"][field].as_str()
+}

@@ -320,15 +320,20 @@ impl TargetRestore for KubernetesRestore<'_> {
     fn precaution(&self) -> Option<String> {
         let volumes = Some(&self.plan.volumes.endangered).filter(|it| !it.is_empty())?;
         let names: String = volumes.keys().map(|name| quoted(name) + " ").collect();
-        let has_step = |name: &String| {
-            self.plan.volumes.steps.contains_key(&volume_plan::volume_name(name).to_string())
-        };
+        let may_patch = volumes.keys().all(|name| {
+            let volume_plan::VolumePlan { steps, early, .. } = &self.plan.volumes;
+            steps.contains_key(&volume_plan::volume_name(name).to_string())
+                && early.changes.get(name).is_none_or(|(_, failure)| failure.is_none())
+        });
         let patch = r#"'{"spec":{"persistentVolumeReclaimPolicy":"Retain"}}'"#;
+        let arguments = format!("patch pv {names}-p {patch}");
+        let step = match may_patch {
+            true => format!("run `{}`", self.options.kubectl(&arguments)),
+            false => format!("ask a cluster admin to run `kubectl {arguments}`"),
+        };
+        let number = proto_types::count(volumes.len() as u64, "volume");
         Some(format!(
-            "an unfinished deletion is about to erase {}; to keep the data, {}run `{}` now",
-            proto_types::count(volumes.len() as u64, "volume"),
-            if volumes.keys().all(has_step) { "" } else { "ask a cluster admin to " },
-            self.options.kubectl(&format!("patch pv {names}-p {patch}"))
+            "an unfinished deletion is about to erase {number}; to keep the data, {step} now"
         ))
     }
 

@@ -34,6 +34,7 @@ pub(super) fn record_of(key: &ConsulSnapshotKvEntry) -> SnapshotEntryRecord {
         of: Some(Product::Consul),
         about,
         mark: key.fingerprint(),
+        value_mark: None,
         modified_ms: None,
     }
 }

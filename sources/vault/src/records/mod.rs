@@ -45,6 +45,7 @@ pub(super) fn secret_record(secret: &KvSecret) -> SnapshotEntryRecord {
         of: Some(Product::Vault),
         about,
         mark: secret.mark,
+        value_mark: secret.value_mark,
         modified_ms: secret.updated_ms,
     }
 }
@@ -66,7 +67,13 @@ pub(super) fn is_other_engine(item: &Item) -> bool {
 
 pub(super) fn config_item_record(item: &ConfigItem) -> SnapshotEntryRecord {
     let (about, mark) = (item.description(), item.mark());
-    SnapshotEntryRecord { of: Some(Product::Vault), about, mark, modified_ms: None }
+    SnapshotEntryRecord {
+        of: Some(Product::Vault),
+        about,
+        mark,
+        value_mark: None,
+        modified_ms: None,
+    }
 }
 
 /// Returns whether an item is the record of a secret, policy, role, entity or group.
@@ -114,14 +121,29 @@ fn mount_record(mount: &VaultMount) -> SnapshotEntryRecord {
             (format!("mount of {}, {}", mount.engine, count(mount.entries, "item")), mount.mark)
         }
     };
-    SnapshotEntryRecord { of: Some(Product::Vault), about, mark, modified_ms: None }
+    SnapshotEntryRecord {
+        of: Some(Product::Vault),
+        about,
+        mark,
+        value_mark: None,
+        modified_ms: None,
+    }
 }
 
 /// Returns the record of a damaged entry. A secret with a damaged version has a record of its own.
 fn damage_record(entry: &DamagedEntry) -> (&str, SnapshotEntryRecord) {
     let path = entry.path.as_deref().filter(|_| entry.version.is_none()).unwrap_or(&entry.key);
     let (about, mark) = (format!("damaged entry: {entry}"), Default::default());
-    (path, SnapshotEntryRecord { of: Some(Product::Vault), about, mark, modified_ms: None })
+    (
+        path,
+        SnapshotEntryRecord {
+            of: Some(Product::Vault),
+            about,
+            mark,
+            value_mark: None,
+            modified_ms: None,
+        },
+    )
 }
 
 /// Returns the records of all mounts, secrets, configuration items and damaged entries, with their

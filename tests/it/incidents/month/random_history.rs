@@ -213,11 +213,9 @@ impl RandomHistory {
         let missing = removals
             .iter()
             .filter(|it| it.backup > start && !it.is_blanked && !now.contains_key(&it.path));
-        for path in missing
-            .chain(inside().filter(|it| !it.is_undone))
-            .map(|it| &it.path)
-            .filter(|it| is_near(it))
-        {
+        let missing = missing.filter(|it| it.backup <= end || is_near(&it.path));
+        let unrestored = inside().filter(|it| !it.is_undone && is_near(&it.path));
+        for path in missing.chain(unrestored).map(|it| &it.path) {
             assert!(
                 restored.contains_key(path) || named.contains(&**path),
                 "{path} is silently omitted: {finding} {done:?}"

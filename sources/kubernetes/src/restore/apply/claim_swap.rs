@@ -23,7 +23,6 @@ use crate::objects::json_fields::text;
 use crate::objects::name::{KindName, ObjectName};
 use crate::objects::normalize;
 use crate::restore::plan::{LiveObject, PlannedObject};
-
 use crate::restore::rules::{reclaim, volume};
 use crate::restore::volume_plan::volume_name;
 
@@ -242,6 +241,12 @@ impl PlanExecutor<'_> {
         let volume = claim.volume().unwrap_or_default();
         let mut successor = PlannedObject { action: RestoreAction::Create, ..claim.clone() };
         successor.target = Default::default();
+        let (replaced, mut wanted) =
+            (claim.live_volume().filter(|it| *it != volume), claim.value());
+        if let Some(replaced) = &replaced {
+            wanted["metadata"]["annotations"][normalize::REPLACED_ANNOTATION] = replaced[..].into();
+            successor.bytes = Arc::new(normalize::encode(&wanted));
+        }
         let begun = Instant::now();
         let mut result = self.send_object(&successor).await;
         // A quota may still count the deleted PVC.
@@ -273,7 +278,6 @@ impl PlanExecutor<'_> {
         };
         if let (ItemOutcome::Failed, Some(kind)) = (result.outcome, &claim.kind) {
             // Its controller created it first, from a template that differs from the backup.
-            let mut wanted = claim.value();
             let notes = volume::preserve_live_settings(&kind.name, &live, &mut wanted, false);
             (successor.action, successor.bytes) =
                 (RestoreAction::Overwrite, Arc::new(normalize::encode(&wanted)));
@@ -285,7 +289,6 @@ impl PlanExecutor<'_> {
             result.outcome = ItemOutcome::Recreated;
         }
         result.lacks.push(format!("it is bound to the volume {volume}"));
-        let replaced = claim.live_volume().filter(|it| *it != volume);
         result
             .lacks
             .extend(replaced.map(|it| format!("the volume {it} is kept until you delete it")));

@@ -14,15 +14,21 @@ use crate::api::ApiFailure;
 use crate::objects::autoscaler;
 use crate::objects::json_fields::text;
 use crate::objects::name::{KindName, ObjectName};
-use crate::objects::stateful_set::{claim_prefixes, ordinal, ordinals};
+use crate::objects::stateful_set::{claim_prefixes, ordinal, ordinals, retention};
 use crate::restore::rules::{decide, order, reclaim};
 use crate::restore::volume_plan::VolumeStep;
 
-/// Returns whether Argo CD prunes the object if Git lacks it.
+/// Returns whether Argo CD or Flux returns the object to its state in Git.
 fn is_tracked(object: &Value) -> bool {
     let metadata = &object["metadata"];
     !metadata["annotations"]["argocd.argoproj.io/tracking-id"].is_null()
-        || !metadata["labels"]["argocd.argoproj.io/instance"].is_null()
+        || [
+            "argocd.argoproj.io/instance",
+            "kustomize.toolkit.fluxcd.io/name",
+            "helm.toolkit.fluxcd.io/name",
+        ]
+        .iter()
+        .any(|label| !metadata["labels"][label].is_null())
 }
 
 impl PlanExecutor<'_> {
@@ -103,9 +109,9 @@ impl PlanExecutor<'_> {
                 text(&set["metadata"]["name"])
             ));
         }
-        if let Some((set, ordinal)) = set.filter(|it| {
-            it.0["spec"]["persistentVolumeClaimRetentionPolicy"]["whenScaled"] == "Delete"
-        }) {
+        if let Some((set, ordinal)) =
+            set.filter(|it| retention(it.0, "whenScaled") == Some("Delete"))
+        {
             let kind = KindName::new("autoscaling", "HorizontalPodAutoscaler");
             let autoscalers = self.plan.list_live(&kind, name.namespace.as_deref()).await;
             let may_remove = |it: &Value| {
@@ -134,6 +140,9 @@ impl PlanExecutor<'_> {
             ));
         }
         let namespace = self.read(&name.namespace_name()?).await.unwrap_or_default();
-        users().chain([&namespace]).any(is_tracked).then(|| "Argo CD may prune its PVC".to_owned())
+        users()
+            .chain([&namespace])
+            .any(is_tracked)
+            .then(|| "Argo CD or Flux may delete its PVC again".to_owned())
     }
 }

@@ -182,11 +182,9 @@ impl<'a> DeletionRules<'a> {
             Some(format!("{user} remains, and may use it"))
         };
         let holder = || {
-            let mut claims =
-                self.graph.claims_in(&name.namespace).filter(|_| decide::may_run_pods(name));
-            let claim = claims.find(|claim| self.graph.is_terminating(claim))?;
+            let claim = self.graph.held_claim(name)?;
             Some(format!(
-                "its pods may be all that keeps the volume of {claim}, which is being deleted"
+                "stopping its pods may erase the volume of {claim}, which is being deleted"
             ))
         };
         self.graph

@@ -200,7 +200,8 @@ pub(super) async fn check_writes(
         let loss = match object.name.kind.is_crd() {
             true => schema_change::pruned_objects(plan, index, proposed).await,
             false => {
-                let effect = sets.effect_of(object);
+                let mut effect = sets.effect_of(object);
+                effect.scalings.extend(scaled_sets::by_autoscaler(plan, backup, object).await);
                 let loss = scale_down::deleted_claims(plan, &effect).await;
                 let warning =
                     effect.warning.filter(|it| loss.is_none() && !plan.warnings.contains(it));
@@ -388,6 +389,7 @@ pub(super) async fn harmless_to_delete(
         graph.uid(name).is_some()
             && graph.obstacle(name).is_none()
             && graph.unlisted_obstacle(name).is_none()
+            && graph.held_claim(name).is_none()
             && graph
                 .all_dependents(name)
                 .into_iter()

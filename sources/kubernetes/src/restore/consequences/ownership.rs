@@ -6,7 +6,6 @@ use futures::{StreamExt, stream};
 use serde_json::Value;
 
 use super::deletion_rules::is_container;
-use super::scale_down;
 use crate::KubeSelectionPolicy;
 use crate::api::kinds::{ServedKind, name_of};
 use crate::api::list::{ListEvent, ListSelector, Lister};
@@ -80,7 +79,7 @@ impl OwnershipNode {
         });
         let owners = references.iter().map(|it| &it["uid"]);
         let owners = owners.chain([&metadata["annotations"][ACCOUNT_UID]]);
-        let deletes_claims = scale_down::retention(object, "whenDeleted") == Some("Delete");
+        let deletes_claims = stateful_set::retention(object, "whenDeleted") == Some("Delete");
         let pod_labels = match name.kind.is("", "Service") {
             true => &object["spec"]["selector"],
             false => &object["spec"]["template"]["metadata"]["labels"],
@@ -240,6 +239,12 @@ impl OwnershipGraph {
 
     pub(crate) fn terminating(&self) -> impl Iterator<Item = &ObjectName> {
         self.nodes.iter().filter(|(_, node)| node.is_terminating).map(|(name, _)| name)
+    }
+
+    /// Returns a terminating PVC that the object's pods may be holding.
+    pub(super) fn held_claim(&self, name: &ObjectName) -> Option<ObjectName> {
+        let mut claims = self.claims_in(&name.namespace).filter(|_| decide::may_run_pods(name));
+        claims.find(|claim| self.is_terminating(claim)).cloned()
     }
 
     pub(crate) fn claims_in(

@@ -1,21 +1,14 @@
 //! Finds the PVCs that a StatefulSet's retention policy or its operator deletes after a write.
 
-use serde_json::Value;
-
 use super::scaled_sets::{Scaling, WriteEffect};
 use super::{DataLoss, join_names};
 use crate::api::ApiFailure;
 use crate::api::list::{ListSelector, Lister};
 use crate::objects::json_fields::{controller, text};
 use crate::objects::name::{KindName, ObjectName};
-use crate::objects::stateful_set::{claim_prefixes, ordinal, ordinals};
+use crate::objects::stateful_set::{claim_prefixes, ordinal, ordinals, retention};
 use crate::restore::apply::rejections::describe_failure;
 use crate::restore::plan::KubePlan;
-
-/// Returns a field of the retention policy, such as `whenScaled`.
-pub(super) fn retention<'a>(set: &'a Value, field: &str) -> Option<&'a str> {
-    set["spec"]["persistentVolumeClaimRetentionPolicy"][field].as_str()
-}
 
 /// Returns the PVCs that may be deleted in response to a write.
 pub(super) async fn deleted_claims(plan: &KubePlan, effect: &WriteEffect) -> Option<DataLoss> {

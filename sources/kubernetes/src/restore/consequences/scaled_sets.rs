@@ -8,9 +8,11 @@ use serde_json::{Value, json};
 
 use super::join_names;
 use super::ownership::{OwnershipGraph, OwnershipNode};
+
+use crate::api::kinds::name_of;
 use crate::objects::autoscaler;
-use crate::objects::name::ObjectName;
-use crate::objects::stateful_set::{claim_prefixes, ordinal};
+use crate::objects::name::{KindName, ObjectName};
+use crate::objects::stateful_set::{claim_prefixes, ordinal, retention};
 use crate::restore::plan::{KubePlan, PlannedObject};
 use crate::restore::planner::selection::read_backed_up;
 use crate::restore::rules::{decide, order};
@@ -239,6 +241,31 @@ impl ScaledSets {
         });
         effect
     }
+}
+
+/// Returns the scale-down that a live autoscaler may cause, if the write makes that delete PVCs.
+pub(super) async fn by_autoscaler(
+    plan: &KubePlan,
+    backup: &OpenedBackup,
+    set: &PlannedObject,
+) -> Option<Scaling> {
+    let wanted = is_set(&set.name).then(|| set.value())?;
+    let live = set.target.live.as_ref().map(|it| it.value());
+    let deletes = |set: &Value| retention(set, "whenScaled") == Some("Delete");
+    (deletes(&wanted) && !live.as_ref().is_some_and(deletes)).then_some(())?;
+    let kind = KindName::new("autoscaling", "HorizontalPodAutoscaler");
+    let least = |found: &Value| {
+        let name = name_of(plan.kinds.get(&kind)?, found)?;
+        let planned = plan.index_of(&name).map(|at| &plan.objects[at]);
+        let written = planned.filter(|it| it.action.writes()).map(PlannedObject::value);
+        let (target, least, _) = autoscaler::scaling(&name, written.as_ref().unwrap_or(found))?;
+        // A deleted StatefulSet returns to the autoscaler that it had.
+        let path = name.path();
+        let is_new = || backup.manifest().items.iter().all(|item| item.key.path != path);
+        (target == set.name && (live.is_some() || is_new())).then_some(least)
+    };
+    let all = plan.list_live(&kind, set.name.namespace.as_deref()).await.ok()?;
+    scaled(&set.name, &wanted, all.iter().filter_map(least).min()?, true)
 }
 
 fn scaled(name: &ObjectName, live: &Value, limit: u64, is_uncertain: bool) -> Option<Scaling> {

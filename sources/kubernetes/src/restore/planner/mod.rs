@@ -76,16 +76,19 @@ pub(super) async fn plan(
     let classes = storage_classes::adapt(api, options, objects).await;
     // An impersonated account cannot read volumes.
     let live_volumes = volumes::free_claims(&own, kinds, objects).await;
-    volumes::workload_claims::keep_rescuable(objects, &added.used, &live_volumes);
+    let lost = volumes::workload_claims::keep_rescuable(objects, &added.used, &live_volumes);
     let snapshots = volume_snapshots::plan_snapshots(api, kinds, objects).await;
 
     // Decide their actions, and their order.
     comparison::compare(&mut plan, options).await?;
     apply_guards(&mut plan, backup, options, &identity, &snapshots).await?;
     volumes::rescue::plan(&mut plan, (&own, options), live_volumes, added.siblings).await;
+    let released = volumes::released_volumes::warning(&plan, options).await;
+    plan.warnings.extend(lost.into_iter().chain(released));
     plan.warnings.extend(classes.warnings(&plan.objects, options));
     drop_unneeded_dependencies(&mut plan);
     plan.warnings.extend(adapt::warnings(&plan.objects, options));
+    plan.warnings.extend(selection::blank_warning(&plan.objects, options));
     idle_autoscalers::find(&mut plan, backup, options).await?;
     plan.waves = order::waves(&ordered(&plan.objects, &plan.kinds, &defined));
     if backup.keyring().is_read_only() {

@@ -20,7 +20,7 @@ use crate::objects::{
     managed_fields, normalize, operator_rules, rollout, terminating, volume_snapshot,
 };
 use crate::restore::plan::{
-    ActionGround, BackupDetails, KubePlan, PlannedObject, SelectedObject, TargetDetails,
+    ActionGround, BackupDetails, KubePlan, PlannedObject, SelectedObject, TargetDetails, join_names,
 };
 use crate::restore::rules::{assigned_fields, decide, order, volume};
 use crate::restore::{KubeOptions, KubeRestoreError};
@@ -247,4 +247,25 @@ pub(crate) async fn read_backed_up(
     let contents = contents(backup, &Vec::from_iter(names.keys().copied())).await?;
     let parse = |(index, name)| Some((name, serde_json::from_slice(contents.get(&index)?).ok()?));
     Ok(names.into_iter().filter_map(parse).collect())
+}
+
+/// Warns of the selected Secrets that are written with only empty values. The last version of a
+/// deleted Secret may be one that was blanked.
+pub(super) fn blank_warning(objects: &[PlannedObject], options: &KubeOptions) -> Option<String> {
+    let is_blank = |it: &&PlannedObject| {
+        it.name.kind.is("", "Secret")
+            && it.action.writes()
+            && it.value()["data"]
+                .as_object()
+                .is_some_and(|data| !data.is_empty() && data.values().all(|it| it == ""))
+    };
+    let is_selection = !options.choice.selects_everything() && !options.is_undo();
+    let blank = objects.iter().filter(|_| is_selection).filter(is_blank);
+    let blank = Vec::from_iter(blank.map(|it| it.path.clone()));
+    (!blank.is_empty()).then(|| {
+        format!(
+            "these Secrets have only empty values in this backup, and may need an earlier one: {}",
+            join_names(blank)
+        )
+    })
 }

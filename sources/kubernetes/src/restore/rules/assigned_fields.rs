@@ -90,6 +90,9 @@ pub(crate) fn fill(kind: &KindName, live: &Value, wanted: &mut Value) {
     if !has_assigned_fields(kind) {
         return;
     }
+    if let Some(volume) = replaced_volume(live).filter(|_| wanted["metadata"].is_object()) {
+        wanted["metadata"]["annotations"][normalize::REPLACED_ANNOTATION] = volume.into();
+    }
     let of_servers = api_server_fields(kind, live);
     let (Some(live), Some(wanted)) = (live["spec"].as_object(), wanted.get_mut("spec")) else {
         return;
@@ -128,6 +131,11 @@ pub(crate) fn fill(kind: &KindName, live: &Value, wanted: &mut Value) {
             fill_in("nodePort", live, port);
         }
     }
+}
+
+/// Returns the volume that a restore took from this PVC, to return it to an earlier one.
+pub(crate) fn replaced_volume(claim: &Value) -> Option<&str> {
+    claim["metadata"]["annotations"][normalize::REPLACED_ANNOTATION].as_str()
 }
 
 /// Keeps the live object's finalizers. A controller that added one since the backup has cleanup to

@@ -323,6 +323,9 @@ impl VaultCatalogBuilder {
                 }
             }
             add_secret(&mut self.inventory, path, values.as_flattened());
+            let is_readable =
+                secret.version(None).is_some_and(|it| it.state == KvVersionState::There);
+            secret.value_mark = values.last().copied().filter(|_| is_readable);
             let about = serde_json::to_vec(&*secret).unwrap_or_default();
             secret.mark = fingerprint_parts(&[&about, values.as_flattened()]);
         }

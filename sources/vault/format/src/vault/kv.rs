@@ -131,6 +131,7 @@ pub(super) fn metadata(
         ),
         updated_ms: found.updated.and_then(millis),
         mark: crate::ContentFingerprint::default(),
+        value_mark: None,
     };
     Ok((found.path, secret))
 }

@@ -77,6 +77,9 @@ pub struct KvSecret {
     /// Fingerprint of the whole secret, including its values.
     #[serde(skip)]
     pub mark: ContentFingerprint,
+    /// Fingerprint of the current value of a KV v2 secret, which a restore reproduces.
+    #[serde(skip)]
+    pub value_mark: Option<ContentFingerprint>,
 }
 
 impl KvSecret {

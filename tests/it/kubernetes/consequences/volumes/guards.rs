@@ -111,6 +111,26 @@ async fn kubernetes_owners_and_autoscalers_remove_no_volume_unasked() {
         }
         assert_eq!(user.inventory().await, intact);
 
+        // The backup's policy would let the autoscaler delete a PVC.
+        let policy = |it: &str| {
+            format!(
+                "merge '{{spec: {{persistentVolumeClaimRetentionPolicy: {{whenScaled: {it}}}}}}}' sts cache"
+            )
+        };
+        user.script(&format!(
+            "{}; merge '{{spec: {{minReplicas: 1}}}}' hpa cache",
+            policy("Retain")
+        ))
+        .await;
+        user.run("restore --backup 1 sts/cache -n $NS --on-conflict overwrite")
+            .await
+            .assert_reasons(&[DataLoss]);
+        user.script(&format!(
+            "merge '{{spec: {{minReplicas: 2}}}}' hpa cache; {}",
+            policy("Delete")
+        ))
+        .await;
+
         // The undo has no copy of the StatefulSet, and still sees that the owner would scale it down.
         user.script("backup").await;
         let plan = user.script("restore --backup 1 widget/search -n $NS --on-conflict overwrite --allow-data-loss | jq -c .extras").await;
@@ -353,18 +373,33 @@ async fn kubernetes_workload_returns_with_its_volumes_and_keeps_them() {
     let simulation = simulate(&shell);
     let mut user = User::new(&shell, &simulation, "mail", "retain");
     let test = async {
-        user.script("deploy; operate; backup").await;
+        user.script("deploy; operate").await;
+        user.script("backup").await;
         let volumes = user.volumes().await;
         user.script("kubectl delete namespace $NS").await;
-        user.script("restore --backup 1 sts/db widget/search -n $NS").await;
+        let id =
+            user.script("restore --backup 1 sts/db widget/search -n $NS | jq -r .undo.id").await;
         assert_eq!(user.volumes().await, volumes);
         user.script("k delete pvc data-search-0").await;
+
+        // A restore that leaves a released volume behind says so.
+        let plan = user
+            .script("k delete widget search; restore --backup 1 -n $NS widget/search --exclude pvc")
+            .await;
+        assert_mentions(plan, &["released volumes", &volumes["data-search-0"]]);
 
         // The pods are all that keeps these volumes, so an undo leaves them.
         let intact = simulation.intact_volumes();
         user.script(r#"kubectl patch pv $(k get pvc -o 'jsonpath={..volumeName}') -p '{"spec": {"persistentVolumeReclaimPolicy": "Delete"}}'"#).await;
+        user.script("k create deployment web --image web; backup; k delete deployment web; restore --backup 2 deploy/web -n $NS").await;
         user.script("k delete pvc --all --wait=false").await;
-        user.run("undo").await;
+        let kept = user.run("undo").await;
+        assert!(
+            kept.message.contains("web") && !kept.advice.contains("kubectl delete"),
+            "{}",
+            kept.advice
+        );
+        user.run(&format!("undo {id}")).await;
         assert_eq!(user.inventory().await, intact);
 
         // So does a user who may not retain them.
@@ -375,6 +410,56 @@ async fn kubernetes_workload_returns_with_its_volumes_and_keeps_them() {
             user.script("k get sts db -o 'jsonpath={.metadata.labels.edited}'").await,
             "yes"
         );
+    };
+    simulation.run(test).await;
+}
+
+#[tests::second_tier]
+async fn kubernetes_every_endangered_or_lost_volume_is_named() {
+    let Some(shell) = start_cluster("kubernetes_every_endangered_or_lost_volume_is_named").await
+    else {
+        return;
+    };
+    let simulation = simulate(&shell);
+    let mut user = User::new(&shell, &simulation, "news", "delete");
+    let test = async {
+        user.script("deploy").await;
+        user.script("backup").await;
+        let volumes = user.volumes().await;
+
+        // An ordered scale-down hands a PVC to its pod before it stops that pod.
+        let hand_over = r#"merge "{metadata: {ownerReferences: [$(k get pod db-1 -o json | jq -c '{apiVersion, kind, name: .metadata.name, uid: .metadata.uid}')]}}" pvc data-db-1"#;
+        user.script(hand_over).await;
+        let preview = user.run("restore --backup 1 sts/db -n $NS --dry-run").await;
+        assert_mentions(preview.advice, &["about to erase", &volumes["data-db-1"]]);
+        user.script("restore --backup 1 sts/db -n $NS --on-conflict overwrite").await;
+        assert_eq!(user.script("k get pvc -o 'jsonpath={..ownerReferences}'").await, "");
+
+        // Only the PV is gone, and the StatefulSet has recreated the PVC.
+        let volume = &volumes["data-db-0"];
+        user.script(&format!(r#"kubectl patch pv {volume} -p '{{"spec": {{"persistentVolumeReclaimPolicy": "Retain"}}}}'; k delete pvc data-db-0 --wait=false"#)).await;
+        user.script("backup; k delete pod db-0").await;
+        user.script(&format!("kubectl delete pv {volume}; backup")).await;
+        let plan = user.script("restore --backup 1 sts/db -n $NS --dry-run").await;
+        assert_mentions(plan, &["will not have the earlier data", "data-db-0"]);
+        let newest = user.script("restore --at before-deletion -n $NS --dry-run 2>&1").await;
+        assert_mentions(newest, &["has only recreated"]);
+        let command = "restore --backup 1 -n $NS --on-conflict overwrite";
+        assert_mentions(
+            user.run(command).await.message,
+            &[&format!("restore pv/{volume} by name")],
+        );
+        user.script(&format!("restore --backup 1 pv/{volume}; {command} --reattach-volumes")).await;
+        assert_eq!(user.volumes().await, volumes);
+
+        // The volume that the restore has replaced is neither left behind nor lost.
+        let again = user.script("backup; restore -n $NS").await;
+        assert!(
+            again.contains(r#""changed":false"#) && !again.contains("released volumes"),
+            "{again}"
+        );
+        let findings = shell.agent.findings().await.to_string();
+        assert!(!findings.contains("this becomes a warning"), "{findings}");
     };
     simulation.run(test).await;
 }

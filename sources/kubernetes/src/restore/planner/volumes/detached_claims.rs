@@ -227,7 +227,14 @@ impl DetachedClaims<'_> {
                     )),
                 }
             }
-            _ if state == Detachment::Lost || self.options.is_undo() => {
+            _ if self.options.is_undo() => FailureReason::Unrestorable.into(),
+            _ if state == Detachment::Lost => {
+                // Deleting a retained PV keeps its disk.
+                let hint = format!(
+                    "; if its disk still exists, restore pv/{} by name, and then pass --reattach-volumes",
+                    claim.volume().unwrap_or_default()
+                );
+                reason += self.options.for_reader(&hint[..], "");
                 FailureReason::Unrestorable.into()
             }
             _ => FailureReason::VolumeDetached.into(),

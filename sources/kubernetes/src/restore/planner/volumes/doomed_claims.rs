@@ -31,12 +31,24 @@ pub(super) async fn find(
         terminating.map(|it| it.name.clone()).partition(decide::is_claim);
     let mut doomed: DoomedClaims = claims.into_iter().map(|claim| (claim, None)).collect();
     // A write removes the owners that the backup lacks, such as the pod of a removed replica.
-    let live_owners = |it: &PlannedObject| {
+    let live_owners = |it: &PlannedObject| -> Vec<ObjectName> {
         it.target.live.iter().flat_map(|live| order::owners(&it.name, &live.value())).collect()
     };
     doomed.extend(
         with_terminating_owner(plan, live_owners).await.into_keys().map(|claim| (claim, None)),
     );
+    // A StatefulSet hands the PVCs to all surplus pods at once, but may stop these one by one.
+    let is_surplus = |it: &&mut PlannedObject| {
+        let is_its_pod = |pod: &ObjectName| {
+            decide::is_pod(pod) && it.name.name.ends_with(&format!("-{}", pod.name))
+        };
+        it.volume().is_some() && live_owners(it).iter().any(is_its_pod)
+    };
+    for claim in plan.objects.iter_mut().filter(is_surplus) {
+        // Only an overwrite takes it back, so it must not be treated as a mere dependency.
+        claim.is_dependency = false;
+        doomed.insert(claim.name.clone(), None);
+    }
     let owned = with_terminating_owner(plan, |it| it.backup.owners.clone()).await;
     doomed.extend(released_by_writes(plan).await.into_iter().map(|claim| (claim, None)));
     doomed.extend(owned.into_iter().map(|(claim, owner)| (claim, Some(owner))));

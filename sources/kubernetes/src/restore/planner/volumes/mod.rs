@@ -4,6 +4,7 @@
 pub(crate) mod bound_volumes;
 pub(crate) mod detached_claims;
 mod doomed_claims;
+pub(crate) mod released_volumes;
 pub(crate) mod rescue;
 pub(crate) mod storage_classes;
 pub(crate) mod volume_snapshots;

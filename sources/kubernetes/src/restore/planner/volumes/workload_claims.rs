@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::LiveVolumes;
 use crate::objects::name::ObjectName;
 use crate::objects::requirements;
-use crate::restore::plan::{PlannedObject, SelectedObject};
+use crate::restore::plan::{PlannedObject, SelectedObject, join_names};
 use crate::restore::rules::{decide, order};
 use crate::restore::{KubeOptions, KubeRestoreError};
 
@@ -58,13 +58,22 @@ pub(crate) async fn select(
     Ok(others)
 }
 
-/// Removes those of the `added` PVCs whose volume is gone, or belongs to another PVC.
+/// Removes those of the `added` PVCs whose volume is gone, or belongs to another PVC, and warns of them.
 pub(crate) fn keep_rescuable(
     objects: &mut Vec<PlannedObject>,
     added: &BTreeSet<ObjectName>,
     volumes: &LiveVolumes,
-) {
-    let exists =
-        |name: String| matches!(volumes.get(&name), Some(Ok(_))) && volumes.may_have_data(&name);
+) -> Option<String> {
+    let lost =
+        objects.iter().filter(|it| added.contains(&it.name) && it.backup.lost_volume.is_some());
+    let lost = Vec::from_iter(lost.map(|it| it.path.clone()));
+    let exists = |name: String| volumes.may_have_data(&name);
     objects.retain(|it| !added.contains(&it.name) || it.volume().is_some_and(exists));
+    (!lost.is_empty()).then(|| {
+        format!(
+            "the selected workloads will not have the earlier data of these PVCs, whose volumes are missing \
+             or bound to other PVCs: {}",
+            join_names(lost)
+        )
+    })
 }
