@@ -1,5 +1,6 @@
 //! Deletes the namespace of a database, lets Git create it again, and gets the rows back.
 
+use serde_json::Value;
 use tests::cli::CliOutput;
 
 use crate::fleet::{items, text};
@@ -51,6 +52,18 @@ fn next_command(output: &CliOutput) -> String {
         .to_owned()
 }
 
+/// Returns the restore that a finding recommends.
+fn remedy_command(finding: &Value) -> String {
+    let remedy = text(&finding["remedy"]);
+    let command = remedy.split('`').find(|it| it.starts_with("strongroom restore "));
+    format!("{} --kek kek.key", command.expect("a command"))
+}
+
+/// Returns a loss that is not confirmed yet.
+fn pending(findings: &Value) -> Option<&Value> {
+    items(findings).iter().find(|it| text(&it["message"]).contains("becomes a warning"))
+}
+
 #[test]
 fn database_gets_its_rows_back_after_git_recreated_it() {
     let Some(scenario) = Scenario::start() else { return };
@@ -63,27 +76,28 @@ fn database_gets_its_rows_back_after_git_recreated_it() {
     scenario.save_cluster_key();
 
     scenario.run("kubectl delete namespace shop");
-    let has_loss = |findings: &serde_json::Value| {
-        items(findings).iter().find(|it| !it["loss"].is_null()).cloned()
-    };
+    let has_loss =
+        |findings: &Value| items(findings).iter().find(|it| !it["loss"].is_null()).cloned();
     let findings = scenario.until_json("strongroom finding list", |it| has_loss(it).is_some());
     scenario.run(&format!("kubectl create namespace shop; {SYNC}"));
     assert_eq!(scenario.run(ROWS), "");
 
-    let remedy = text(&has_loss(&findings).unwrap()["remedy"]);
-    let first =
-        remedy.split('`').find(|it| it.starts_with("strongroom restore ")).expect("a command");
-    let refused = scenario.attempt(&format!("{first} --kek kek.key"));
+    let refused = scenario.attempt(&remedy_command(&has_loss(&findings).unwrap()));
     println!("{}\n{}", refused.stdout, refused.stderr);
     println!("{}", scenario.run(&next_command(&refused)));
     scenario.run("kubectl -n shop rollout status sts/db");
     scenario.until_output(ROWS, "order-db-0 order-db-1");
 
+    let is_over = |findings: &Value| {
+        items(findings).iter().all(|it| it["loss"].is_null() || it["severity"] == "info")
+            && pending(findings).is_none()
+    };
+    scenario.until_json("strongroom finding list", is_over);
+
     // In the second accident, the pods still run.
     scenario.run("kubectl -n shop delete pvc --all --wait=false");
-    let refused = scenario.attempt(
-        "strongroom restore pvc/data-db-0 pvc/data-db-1 -n shop --cluster harbour --at before-deletion --kek kek.key",
-    );
+    let findings = scenario.until_json("strongroom finding list", |it| pending(it).is_some());
+    let refused = scenario.attempt(&remedy_command(pending(&findings).unwrap()));
     println!("{}\n{}", refused.stdout, refused.stderr);
     println!("{}", scenario.run(&next_command(&refused)));
     scenario.run("kubectl -n shop wait pvc --all --for 'jsonpath={.status.phase}=Bound'");

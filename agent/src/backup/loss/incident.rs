@@ -42,6 +42,8 @@ pub(super) struct LossIncident {
     pub(super) rule: Option<LossRule>,
     /// Whether it is routine only until its evidence has lasted.
     pub(super) is_unconfirmed: bool,
+    /// Whether it was dismissed because all of its items returned, or a restore replaced them.
+    pub(super) has_returned: bool,
     /// Whether the ledger has all of its items, although it has no `groups`.
     pub(super) is_tracked: bool,
     /// The backups to hold. The first is the last good one. A later one has newer versions of some
@@ -280,6 +282,9 @@ impl LossIncident {
             _ if self.is_unconfirmed => {
                 format!("{summary}; this becomes a warning if it lasts for two minutes; {backups}")
             }
+            _ if self.has_returned => {
+                format!("{summary}; they were recreated within two minutes; {backups}")
+            }
             _ if self.is_dismissed() => {
                 format!("{summary}; no workload was harmed for two minutes; {backups}")
             }
@@ -398,7 +403,8 @@ pub(super) fn finding(context: &FindingContext<'_>, all: &[&LossIncident]) -> Op
     let has_volumes =
         first.scope.areas.values().any(|kinds| kinds.contains("core/PersistentVolumeClaim"));
     finding.remedy = match (first.is_undone, first.is_routine) {
-        (true, _) if has_volumes => {
+        _ if first.has_returned => "no action is needed".to_owned(),
+ (true, _) if has_volumes => {
             "check the data in the volumes, which backups do not include. To release the backup now, run `strongroom finding clear`".to_owned()
         }
         (true, _) => {

@@ -331,6 +331,7 @@ impl SourceLedger {
         for incident in self.incidents.iter_mut().filter(|it| !it.is_undone) {
             let missing: Vec<_> = self.lost.iter_mut().filter(|it| incident.awaits(it)).collect();
             if incident.is_unconfirmed && missing.iter().all(|it| it.rule.is_none()) {
+                incident.has_returned = missing.is_empty();
                 missing.into_iter().for_each(|lost| lost.awaited_by = None);
                 (incident.is_unconfirmed, incident.is_current) = (false, false);
             } else if !incident.is_routine && (incident.is_tracked || !incident.groups.is_empty()) {

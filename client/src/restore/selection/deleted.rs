@@ -556,6 +556,24 @@ impl<'a> History<'a> {
         Ok(chosen)
     }
 
+    /// Says what to do about deletions that the `newest` backup does not show. A restore of that
+    /// backup would also revert every other change, so it is only previewed.
+    fn advice_for_later_deletions(&self, newest: &str) -> String {
+        let advice = "check the window and the selection. If the items were deleted after that backup, \
+                      take another one, and repeat this command";
+        if self.context.request.targets.iter().all(|it| it.kind() != "kubernetes") {
+            return advice.to_owned();
+        }
+        let command =
+            self.context.observer.deletions_command(self.cluster, self.window_of(&[], false));
+        let preview = DeletionWindow::remove_from(command).with(&["--backup", newest]).previewed();
+        format!(
+            "{advice}. If PVCs are being deleted, first preview that backup for the command that keeps \
+             their volumes:\n    {}",
+            plain(&preview.to_string())
+        )
+    }
+
     /// Chooses one version of each item, and the backups to take them from.
     fn finish(
         &self,
@@ -626,11 +644,7 @@ impl<'a> History<'a> {
                     format!(
                         "nothing to restore: no selected item that was deleted in this window is missing from the newest backup, {id} of {time}"
                     ),
-                    format!(
-                        "check the window and the selection. If a deletion is still under way, or began after \
-                         that backup, run this at once, which also keeps endangered volumes:\n    {}",
-                        context.observer.restore_command(&id)
-                    ),
+                    self.advice_for_later_deletions(&id),
                 ),
             };
             return Err(Error::new(Code::NothingMatches, message).with_remedy(remedy));

@@ -13,6 +13,8 @@ pub(super) struct VolumePlan {
     pub(super) steps: BTreeMap<String, VolumeStep>,
     /// The PVC of each volume that an unfinished deletion would erase.
     pub(super) endangered: BTreeMap<String, ObjectName>,
+    /// The new PVCs whose volumes cannot be read, and so are not reserved for them.
+    pub(super) unchecked: BTreeSet<ObjectName>,
     /// The PVCs that are replaced to bind them to their earlier volumes, grouped by workload.
     pub(super) swaps: Vec<Vec<ObjectName>>,
     /// The results of the steps that preceded the safety copy.

@@ -12,7 +12,7 @@ use super::rejections::describe_failure;
 use super::{MAX_CONCURRENT_WRITES, ObjectResult, PlanExecutor};
 use crate::api::ApiFailure;
 use crate::objects::autoscaler;
-use crate::objects::json_fields::text;
+use crate::objects::json_fields::{elements, text};
 use crate::objects::name::{KindName, ObjectName};
 use crate::objects::stateful_set::{claim_prefixes, ordinal, ordinals, retention};
 use crate::restore::rules::{decide, order, reclaim};
@@ -29,6 +29,9 @@ fn is_tracked(object: &Value) -> bool {
         ]
         .iter()
         .any(|label| !metadata["labels"][label].is_null())
+        || elements(&metadata["managedFields"])
+            .iter()
+            .any(|it| it["manager"] == "argocd-controller")
 }
 
 impl PlanExecutor<'_> {

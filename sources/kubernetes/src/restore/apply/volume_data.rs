@@ -8,6 +8,7 @@ use serde_json::json;
 
 use crate::restore::plan::KubePlan;
 use crate::restore::rules::decide;
+use crate::restore::volume_plan::volume_name;
 
 /// Adds the PVCs that were created to a report that lists the planned objects, if there are any.
 pub(super) fn add_to(report: &mut TargetReport, plan: &KubePlan) {
@@ -26,6 +27,8 @@ pub(super) fn add_to(report: &mut TargetReport, plan: &KubePlan) {
         decide::is_claim(&it.name)
             && !failed.contains(&it.path)
             && !plan.pending_claims.contains(&it.name)
+            && !plan.volumes.unchecked.contains(&it.name)
+            && it.volume().is_none_or(|name| !failed.contains(&volume_name(&name).to_string()))
     }) {
         let spec = &claim.value()["spec"];
         let group = match claim.volume() {

@@ -252,17 +252,20 @@ pub(super) async fn by_autoscaler(
     let wanted = is_set(&set.name).then(|| set.value())?;
     let live = set.target.live.as_ref().map(|it| it.value());
     let deletes = |set: &Value| retention(set, "whenScaled") == Some("Delete");
-    (deletes(&wanted) && !live.as_ref().is_some_and(deletes)).then_some(())?;
+    // If it already deletes PVCs, only added replicas put more of them at risk.
+    let exposed = live.as_ref().filter(|it| deletes(it)).map(replicas);
+    (deletes(&wanted) && exposed < Some(replicas(&wanted))).then_some(())?;
     let kind = KindName::new("autoscaling", "HorizontalPodAutoscaler");
     let least = |found: &Value| {
         let name = name_of(plan.kinds.get(&kind)?, found)?;
         let planned = plan.index_of(&name).map(|at| &plan.objects[at]);
         let written = planned.filter(|it| it.action.writes()).map(PlannedObject::value);
-        let (target, least, _) = autoscaler::scaling(&name, written.as_ref().unwrap_or(found))?;
+        let (target, least, most) = autoscaler::scaling(&name, written.as_ref().unwrap_or(found))?;
         // A deleted StatefulSet returns to the autoscaler that it had.
         let path = name.path();
         let is_new = || backup.manifest().items.iter().all(|item| item.key.path != path);
-        (target == set.name && (live.is_some() || is_new())).then_some(least)
+        (target == set.name && (live.is_some() || is_new()))
+            .then(|| exposed.map_or(least, |it| it.max(most)))
     };
     let all = plan.list_live(&kind, set.name.namespace.as_deref()).await.ok()?;
     scaled(&set.name, &wanted, all.iter().filter_map(least).min()?, true)

@@ -185,7 +185,7 @@ fn skip_cluster_managed(
 /// Drops the dependencies that already exist, except a PVC that lacks its volume and a terminating
 /// namespace, and warns of those that cannot be restored.
 fn drop_unneeded_dependencies(plan: &mut KubePlan) {
-    let KubePlan { objects, warnings, .. } = plan;
+    let KubePlan { objects, warnings, volumes: rescue, .. } = plan;
     let dependencies =
         |action| objects.iter().filter(move |it| it.is_dependency && it.action == action);
     let definitions = dependencies(RestoreAction::Unchanged).filter(|it| it.name.kind.is_crd());
@@ -202,10 +202,13 @@ fn drop_unneeded_dependencies(plan: &mut KubePlan) {
     let refused = grouped_warnings(refused.map(|it| (it.path.as_str(), it.reason.as_str())));
     warnings.extend(refused.iter().map(|text| format!("dependencies not restored: {text}")));
     let claimed = volumes::claimed(objects);
+    let attached: HashSet<_> =
+        rescue.steps.values().filter(|it| it.attaches).map(|it| &it.claim).collect();
     objects.retain(|object| {
         let is_needed =
             !object.name.kind.is("", "PersistentVolume") || claimed.contains(&object.name.name);
         !object.is_dependency
+            || object.action == RestoreAction::Unchanged && attached.contains(&object.name)
             || is_needed && (object.action == RestoreAction::Create || is_problem(object))
     });
 }

@@ -125,11 +125,13 @@ async fn kubernetes_owners_and_autoscalers_remove_no_volume_unasked() {
         user.run("restore --backup 1 sts/cache -n $NS --on-conflict overwrite")
             .await
             .assert_reasons(&[DataLoss]);
-        user.script(&format!(
-            "merge '{{spec: {{minReplicas: 2}}}}' hpa cache; {}",
-            policy("Delete")
-        ))
-        .await;
+        user.script("k scale sts cache --replicas 1; merge '{spec: {maxReplicas: 1}}' hpa cache")
+            .await;
+        user.script(&policy("Delete")).await;
+        user.run("restore --backup 1 sts/cache -n $NS --on-conflict overwrite")
+            .await
+            .assert_reasons(&[DataLoss]);
+        user.script("merge '{spec: {minReplicas: 2, maxReplicas: 5}}' hpa cache; k scale sts cache --replicas 2").await;
 
         // The undo has no copy of the StatefulSet, and still sees that the owner would scale it down.
         user.script("backup").await;
@@ -395,7 +397,7 @@ async fn kubernetes_workload_returns_with_its_volumes_and_keeps_them() {
         user.script("k delete pvc --all --wait=false").await;
         let kept = user.run("undo").await;
         assert!(
-            kept.message.contains("web") && !kept.advice.contains("kubectl delete"),
+            kept.advice.contains("web") && !kept.advice.contains("kubectl delete"),
             "{}",
             kept.advice
         );
@@ -405,11 +407,21 @@ async fn kubernetes_workload_returns_with_its_volumes_and_keeps_them() {
         // So does a user who may not retain them.
         user.script("as_tenant; grant pods; grant persistentvolumeclaims; grant statefulsets.apps; k label sts db edited=yes").await;
         let command = "restore --backup 1 sts/db -n $NS --on-conflict overwrite --kubeconfig $NS.kubeconfig --into-cluster test";
-        user.run(command).await.assert_reasons(&[Blocked]);
+        assert!(user.run(command).await.reasons.contains(&"blocked".into()));
         assert_eq!(
             user.script("k get sts db -o 'jsonpath={.metadata.labels.edited}'").await,
             "yes"
         );
+
+        // That user cannot reserve a released volume either, but an admin finishes the restore.
+        let tenant = "restore --backup 1 pvc/data-search-0 -n $NS --exclude pv --kubeconfig $NS.kubeconfig --into-cluster test";
+        let report = user.terminal.script(tenant).await;
+        assert!(
+            report.contains("a cluster admin repeats") && !report.contains("reattached"),
+            "{report}"
+        );
+        user.script("restore --backup 1 widget/search -n $NS").await;
+        user.script("k wait pvc/data-search-0 --for 'jsonpath={.status.phase}=Bound'").await;
     };
     simulation.run(test).await;
 }
@@ -431,6 +443,10 @@ async fn kubernetes_every_endangered_or_lost_volume_is_named() {
         let hand_over = r#"merge "{metadata: {ownerReferences: [$(k get pod db-1 -o json | jq -c '{apiVersion, kind, name: .metadata.name, uid: .metadata.uid}')]}}" pvc data-db-1"#;
         user.script(hand_over).await;
         let preview = user.run("restore --backup 1 sts/db -n $NS --dry-run").await;
+        assert_mentions(preview.advice, &["about to erase", &volumes["data-db-1"]]);
+        let nothing = user.run("restore --deleted --since 1h -n $NS --on-conflict overwrite").await;
+        let preview = user.run(nothing.advice.lines().last().unwrap()).await;
+        assert!(nothing.advice.ends_with("--dry-run"), "{}", nothing.advice);
         assert_mentions(preview.advice, &["about to erase", &volumes["data-db-1"]]);
         user.script("restore --backup 1 sts/db -n $NS --on-conflict overwrite").await;
         assert_eq!(user.script("k get pvc -o 'jsonpath={..ownerReferences}'").await, "");

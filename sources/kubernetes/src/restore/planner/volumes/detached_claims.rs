@@ -15,7 +15,7 @@ use crate::restore::apply::claim_users::is_irreplaceable;
 use crate::restore::apply::claim_users::{ClaimUsers, irreplaceable_pods, pod_names};
 use crate::restore::apply::rejections::{classify, describe_failure};
 use crate::restore::plan::{ActionGround, KubePlan, LiveObject, PlannedObject, join_names};
-use crate::restore::rules::decide;
+use crate::restore::rules::{assigned_fields, decide};
 
 /// How a live PVC relates to the volume that it has in the backup.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -158,6 +158,9 @@ impl DetachedClaims<'_> {
         let place = match (self.volumes.may_have_data(&earlier), self.volumes.get(&earlier)) {
             (false, Some(Ok(_))) => "is being deleted",
             (false, _) => "no longer exists",
+            (_, Some(Ok(_))) if assigned_fields::replaced_volume(live) == Some(&earlier) => {
+                "is the one that a restore has replaced since, so check that this backup is the right one"
+            }
             (_, Some(Ok(_))) => "still exists",
             (_, Some(Err(ApiFailure::NotFound))) => "was retained, so its disk may still exist",
             _ => "cannot be read",

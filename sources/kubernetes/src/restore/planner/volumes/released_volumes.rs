@@ -4,7 +4,6 @@
 use std::collections::HashSet;
 
 use backup::restore::RestoreAction;
-use serde_json::Value;
 
 use crate::objects::json_fields::text;
 use crate::objects::name::KindName;
@@ -13,39 +12,43 @@ use crate::restore::plan::{KubePlan, join_names};
 use crate::restore::rules::{assigned_fields, decide, reclaim};
 
 /// Names the released volumes of the planned PVCs, and of the namespaces in which a custom resource is
-/// created, whose operator may need them.
+/// created, or is restored without any PVC. Its operator may need them.
 pub(crate) async fn warning(plan: &KubePlan, options: &KubeOptions) -> Option<String> {
     let claims = || plan.objects.iter().filter(|it| decide::is_claim(&it.name));
+    let has_claims = claims().next().is_some();
     let operated = plan.objects.iter().filter(|it| {
-        it.name.kind.is_extension() && it.action == RestoreAction::Create && !it.is_dependency
+        it.name.kind.is_extension()
+            && !it.is_dependency
+            && (it.action == RestoreAction::Create || !has_claims)
     });
     let operated: HashSet<&str> = operated.filter_map(|it| it.name.namespace.as_deref()).collect();
     let is_in_place = !options.is_undo() && !options.is_for_team() && options.namespaces.is_empty();
-    if !is_in_place || claims().next().is_none() && operated.is_empty() {
+    if !is_in_place || !has_claims && operated.is_empty() {
         return None;
     }
     let kind = KindName::new("", "PersistentVolume");
-    let is_left = |volume: &&Value| {
-        let (name, user) = (text(&volume["metadata"]["name"]), &volume["spec"]["claimRef"]);
-        let namespace = text(&user["namespace"]);
-        let claim = claims().find(|it| {
-            it.name.name == text(&user["name"]) && it.name.namespace.as_deref() == Some(namespace)
-        });
-        claim.map_or(operated.contains(namespace), |claim| {
-            let live = claim.target.live.as_ref().map(|it| it.value()).unwrap_or_default();
-            claim.volume().as_deref() != Some(name)
-                && assigned_fields::replaced_volume(&live) != Some(name)
-        })
-    };
-    let describe = |volume: &Value| {
-        let (name, user) = (text(&volume["metadata"]["name"]), &volume["spec"]["claimRef"]);
-        format!("{name} (of {}/{})", text(&user["namespace"]), text(&user["name"]))
-    };
     let volumes = plan.list_live(&kind, None).await.ok()?;
     let released = volumes
         .iter()
         .filter(|it| assigned_fields::is_released(&kind, it) && reclaim::is_retained(it));
-    let left = Vec::from_iter(released.filter(is_left).map(describe));
+    let mut left = Vec::new();
+    for volume in released {
+        let (name, user) = (text(&volume["metadata"]["name"]), &volume["spec"]["claimRef"]);
+        let (namespace, user) = (text(&user["namespace"]), text(&user["name"]));
+        let claim = claims()
+            .find(|it| it.name.name == user && it.name.namespace.as_deref() == Some(namespace));
+        let is_left = match claim {
+            Some(claim) if claim.volume().as_deref() == Some(name) => false,
+            Some(claim) => {
+                let live = plan.read_live(vec![claim.name.clone()]).await;
+                live.iter()
+                    .flat_map(|it| &it.1)
+                    .all(|it| assigned_fields::replaced_volume(it) != Some(name))
+            }
+            None => operated.contains(namespace),
+        };
+        left.extend(is_left.then(|| format!("{name} (of {namespace}/{user})")));
+    }
     (!left.is_empty()).then(|| {
         format!(
             "this restore does not use these released volumes, which may have earlier data: {}. To return \

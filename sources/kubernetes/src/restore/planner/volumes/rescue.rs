@@ -14,7 +14,7 @@ use crate::objects::name::ObjectName;
 use crate::objects::{normalize, terminating};
 use crate::restore::KubeOptions;
 use crate::restore::apply::claim_users::ClaimUsers;
-use crate::restore::plan::{ActionGround, KubePlan, PlannedObject};
+use crate::restore::plan::{ActionGround, KubePlan, PlannedObject, join_names};
 use crate::restore::rules::{assigned_fields, decide, reclaim, volume};
 use crate::restore::volume_plan::{VolumeStep, volume_name};
 
@@ -111,6 +111,13 @@ pub(crate) async fn plan(
     for (name, role) in roles {
         role.add_to(plan, name, &volumes, options);
     }
+    if !plan.volumes.unchecked.is_empty() {
+        plan.warnings.push(format!(
+            "cannot read the volumes of {}. These PVCs stay pending until a cluster admin repeats this \
+             restore, which reserves their volumes for them. If the volumes are gone, delete the PVCs",
+            join_names(&plan.volumes.unchecked)
+        ));
+    }
     leave_unused_volumes(plan, options);
 }
 
@@ -145,8 +152,12 @@ impl VolumeRole {
     ) {
         let live = match volumes.get(&name) {
             Some(Ok(live)) if reclaim::other_claim(live, &self.claim).is_none() => live,
-            Some(Err(failure)) if self.is_doomed && *failure != ApiFailure::NotFound => {
-                plan.volumes.endangered.insert(name, self.claim);
+            Some(Err(failure)) if *failure != ApiFailure::NotFound => {
+                if self.is_doomed {
+                    plan.volumes.endangered.insert(name, self.claim);
+                } else if self.attaches && self.uid.is_none() {
+                    plan.volumes.unchecked.insert(self.claim);
+                }
                 return;
             }
             _ => return,
