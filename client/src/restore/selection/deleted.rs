@@ -487,7 +487,7 @@ impl<'a> History<'a> {
                         &pattern(it.item, &self.timeline.backups[it.shown].info),
                     ])
                 });
-                format!(". To select what is omitted, run `{}`", plain(&command.to_string()))
+                format!(". For these items, run `{}`", plain(&command.to_string()))
             };
             view.add(self.context, DeletionCaveat::NotSelected, &items(group), &advice);
         }
