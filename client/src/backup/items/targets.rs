@@ -204,6 +204,11 @@ pub(crate) fn has_directory(targets: &[Box<dyn RestoreTarget>]) -> bool {
     has_target(targets, "directory")
 }
 
+/// Returns whether one of the targets is a Kubernetes cluster.
+pub(crate) fn has_cluster(targets: &[Box<dyn RestoreTarget>]) -> bool {
+    has_target(targets, "kubernetes")
+}
+
 /// Returns whether one of the targets is a cluster or a server, which acts on the data that it gets.
 pub(crate) fn has_server(targets: &[Box<dyn RestoreTarget>]) -> bool {
     targets.iter().any(|target| target.kind() != "directory")

@@ -19,7 +19,7 @@ use super::loss::RecordedLoss;
 use super::lost_versions::{Aftermath, ItemHistories, LostVersion, cover};
 use crate::backup::items::filter::path_of;
 use crate::backup::items::targets::{
-    defined_namespace, is_deleted, object_name, pattern, target_of, usual_target_flag,
+    defined_namespace, has_cluster, is_deleted, object_name, pattern, target_of, usual_target_flag,
 };
 use crate::backup::{BackupLocation, UnreadView};
 use crate::name_list::first_names;
@@ -561,7 +561,7 @@ impl<'a> History<'a> {
     fn advice_for_later_deletions(&self, newest: &str) -> String {
         let advice = "check the window and the selection. If the items were deleted after that backup, \
                       take another one, and repeat this command";
-        if self.context.request.targets.iter().all(|it| it.kind() != "kubernetes") {
+        if !has_cluster(&self.context.request.targets) {
             return advice.to_owned();
         }
         let command =
