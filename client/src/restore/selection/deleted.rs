@@ -1,7 +1,7 @@
 //! Decides from a cluster's history which items `--deleted` and `--loss` restore, and in which
 //! versions. Whatever a user might expect and does not get is named.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::{Arc, Mutex};
 
 use backup::diff::ItemPlaintext;
@@ -481,12 +481,11 @@ impl<'a> History<'a> {
             {
                 format!(". To preview their restore, run `{}`", command.previewed())
             } else {
-                let command = group.iter().fold(command, |command, it| {
-                    command.with(&[
-                        "--include",
-                        &pattern(it.item, &self.timeline.backups[it.shown].info),
-                    ])
-                });
+                let patterns =
+                    group.iter().map(|it| pattern(it.item, &self.timeline.backups[it.shown].info));
+                let patterns: BTreeSet<String> = patterns.collect();
+                let command =
+                    patterns.iter().fold(command, |line, it| line.with(&["--include", it]));
                 format!(". For these items, run `{}`", plain(&command.to_string()))
             };
             view.add(self.context, DeletionCaveat::NotSelected, &items(group), &advice);

@@ -444,6 +444,8 @@ async fn kubernetes_every_endangered_or_lost_volume_is_named() {
         user.script(hand_over).await;
         let preview = user.run("restore --backup 1 sts/db -n $NS --dry-run").await;
         assert_mentions(preview.advice, &["about to erase", &volumes["data-db-1"]]);
+        let unselected = user.run("restore --backup 1 sts/db -n $NS --exclude pvc --dry-run").await;
+        assert_mentions(unselected.advice, &["about to erase", &volumes["data-db-1"]]);
         let nothing = user.run("restore --deleted --since 1h -n $NS --on-conflict overwrite").await;
         let preview = user.run(nothing.advice.lines().last().unwrap()).await;
         assert!(nothing.advice.ends_with("--dry-run"), "{}", nothing.advice);

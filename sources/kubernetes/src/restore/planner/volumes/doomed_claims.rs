@@ -37,13 +37,8 @@ pub(super) async fn find(
     doomed.extend(
         with_terminating_owner(plan, live_owners).await.into_keys().map(|claim| (claim, None)),
     );
-    // A StatefulSet hands the PVCs to all surplus pods at once, but may stop these one by one.
-    let is_surplus = |it: &&mut PlannedObject| {
-        let is_its_pod = |pod: &ObjectName| {
-            decide::is_pod(pod) && it.name.name.ends_with(&format!("-{}", pod.name))
-        };
-        it.volume().is_some() && live_owners(it).iter().any(is_its_pod)
-    };
+    let is_surplus =
+        |it: &&mut PlannedObject| it.volume().is_some() && is_surplus(&it.name, &live_owners(it));
     for claim in plan.objects.iter_mut().filter(is_surplus) {
         // Only an overwrite takes it back, so it must not be treated as a mere dependency.
         claim.is_dependency = false;
@@ -109,26 +104,37 @@ pub(super) async fn find(
     doomed
 }
 
+/// Returns whether a PVC is deleted with its pod. A StatefulSet hands the PVCs to all surplus pods at
+/// once, but may stop these one by one.
+fn is_surplus(claim: &ObjectName, owners: &[ObjectName]) -> bool {
+    owners.iter().any(|it| decide::is_pod(it) && claim.name.ends_with(&format!("-{}", it.name)))
+}
+
 /// Returns the terminating PVCs, selected or not, in the namespaces in which the restore may change
-/// existing objects. Such a change can restart the pod that still holds one of them.
+/// existing objects. Such a change can restart the pod that still holds one of them. Adds
+/// the surplus PVCs there, and in the namespaces of the selected StatefulSets.
 async fn released_by_writes(plan: &KubePlan) -> Vec<ObjectName> {
     let may_change = |it: &&PlannedObject| {
         it.target.uid.is_some()
             && !matches!(it.action, RestoreAction::Unchanged | RestoreAction::Skip)
     };
-    let namespaces: BTreeSet<&str> = plan
-        .objects
-        .iter()
-        .filter(may_change)
-        .filter_map(|it| it.name.namespace.as_deref())
-        .collect();
+    let changed = plan.objects.iter().filter(may_change);
+    let changed: BTreeSet<&str> = changed.filter_map(|it| it.name.namespace.as_deref()).collect();
+    let sets = plan.objects.iter().filter(|it| it.name.kind.is("apps", "StatefulSet"));
+    let mut namespaces = changed.clone();
+    namespaces.extend(sets.filter_map(|it| it.name.namespace.as_deref()));
     let kind = KindName::new("", "PersistentVolumeClaim");
     let lists = stream::iter(namespaces)
         .map(|it| plan.list_live(&kind, Some(it)))
         .buffer_unordered(MAX_CONCURRENT_LOOKUPS);
     let claims = lists.collect::<Vec<_>>().await.into_iter().flatten().flatten();
-    let claims = claims.filter(|it| terminating::deletion_timestamp(it).is_some());
-    claims.filter_map(|it| name_of(plan.kinds.get(&kind)?, &it)).collect()
+    let doomed = claims.filter_map(|claim| {
+        let name = name_of(plan.kinds.get(&kind)?, &claim)?;
+        let is_released = terminating::deletion_timestamp(&claim).is_some()
+            && changed.contains(name.namespace.as_deref()?);
+        (is_released || is_surplus(&name, &order::owners(&name, &claim))).then_some(name)
+    });
+    doomed.collect()
 }
 
 /// Returns the planned PVCs with a direct or indirect owner that is terminating, even if that is not

@@ -14,8 +14,7 @@ use crate::restore::rules::{assigned_fields, decide, reclaim};
 /// Names the released volumes of the planned PVCs, and of the namespaces in which a custom resource is
 /// created, or is restored without any PVC. Its operator may need them.
 pub(crate) async fn warning(plan: &KubePlan, options: &KubeOptions) -> Option<String> {
-    let claims = || plan.objects.iter().filter(|it| decide::is_claim(&it.name));
-    let has_claims = claims().next().is_some();
+    let has_claims = plan.objects.iter().any(|it| decide::is_claim(&it.name));
     let operated = plan.objects.iter().filter(|it| {
         it.name.kind.is_extension()
             && !it.is_dependency
@@ -31,23 +30,24 @@ pub(crate) async fn warning(plan: &KubePlan, options: &KubeOptions) -> Option<St
     let released = volumes
         .iter()
         .filter(|it| assigned_fields::is_released(&kind, it) && reclaim::is_retained(it));
+    let claim_kind = plan.kinds.get(&KindName::new("", "PersistentVolumeClaim"))?;
     let mut left = Vec::new();
     for volume in released {
         let (name, user) = (text(&volume["metadata"]["name"]), &volume["spec"]["claimRef"]);
         let (namespace, user) = (text(&user["namespace"]), text(&user["name"]));
-        let claim = claims()
-            .find(|it| it.name.name == user && it.name.namespace.as_deref() == Some(namespace));
-        let is_left = match claim {
-            Some(claim) if claim.volume().as_deref() == Some(name) => false,
-            Some(claim) => {
-                let live = plan.read_live(vec![claim.name.clone()]).await;
-                live.iter()
-                    .flat_map(|it| &it.1)
-                    .all(|it| assigned_fields::replaced_volume(it) != Some(name))
-            }
+        let claim = claim_kind.object(Some(namespace), user);
+        let is_unused = match plan.index_of(&claim) {
+            Some(at) => plan.objects[at].volume().as_deref() != Some(name),
             None => operated.contains(namespace),
         };
-        left.extend(is_left.then(|| format!("{name} (of {namespace}/{user})")));
+        if is_unused {
+            let live = plan.read_live(vec![claim]).await;
+            let is_replaced = live
+                .iter()
+                .flat_map(|it| &it.1)
+                .any(|it| assigned_fields::replaced_volume(it) == Some(name));
+            left.extend((!is_replaced).then(|| format!("{name} (of {namespace}/{user})")));
+        }
     }
     (!left.is_empty()).then(|| {
         format!(

@@ -114,7 +114,7 @@ pub(crate) async fn plan(
     if !plan.volumes.unchecked.is_empty() {
         plan.warnings.push(format!(
             "cannot read the volumes of {}. These PVCs stay pending until a cluster admin repeats this \
-             restore, which reserves their volumes for them. If the volumes are gone, delete the PVCs",
+             restore with --backup, or restores them by name. If the volumes are gone, replace the PVCs",
             join_names(&plan.volumes.unchecked)
         ));
     }
