@@ -194,7 +194,7 @@ impl PlanExecutor<'_> {
         rescued.await;
     }
 
-    /// Returns the result for an object that is not overwritten, because its pods may be all that keeps
+    /// Returns the result for an object that is not overwritten, because only its pods may be keeping
     /// a volume that could not be retained.
     pub(super) fn withhold_restart(&self, object: &PlannedObject) -> Option<ObjectResult> {
         if self.dry_run

@@ -390,7 +390,7 @@ async fn kubernetes_workload_returns_with_its_volumes_and_keeps_them() {
             .await;
         assert_mentions(plan, &["released volumes", &volumes["data-search-0"]]);
 
-        // The pods are all that keeps these volumes, so an undo leaves them.
+        // Only the pods keep these volumes, so an undo leaves them.
         let intact = simulation.intact_volumes();
         user.script(r#"kubectl patch pv $(k get pvc -o 'jsonpath={..volumeName}') -p '{"spec": {"persistentVolumeReclaimPolicy": "Delete"}}'"#).await;
         user.script("k create deployment web --image web; backup; k delete deployment web; restore --backup 2 deploy/web -n $NS").await;
