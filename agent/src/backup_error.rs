@@ -74,8 +74,9 @@ pub enum BackupError {
     },
     #[error(
         "refusing to encrypt for an unapproved recovery key: the coordinators report {found}, but \
-         this agent trusts only {pinned} (`recovery_key` in agent.toml); compare both \
-         fingerprints with `recovery.pub`"
+         this agent trusts only {pinned} (`recovery_key` in agent.toml, or a later rotation of it). \
+         If the fleet was recovered to a time before a key rotation, repeat the rotation with \
+         `strongroom fleet recover --finish`. Otherwise, compare both fingerprints with `recovery.pub`"
     )]
     OtherRecoveryKey {
         /// Fingerprint of `recovery.pub`.

@@ -16,7 +16,8 @@ use bundle::{
 use futures::{Stream, TryStreamExt, stream};
 use proto::env::{BlockingPanicked, Env};
 use proto_types::{
-    BundleId, BundleKind, Code, KeyFingerprint, LogTime, Sequence, SignedHeader, SigningPublicKey,
+    BundleId, BundleKind, Code, HeaderError, KeyFingerprint, LogTime, Sequence, SignedHeader,
+    SigningPublicKey,
 };
 use zeroize::Zeroizing;
 
@@ -128,6 +129,12 @@ pub enum BackupReadError {
 }
 
 impl BackupReadError {
+    /// Returns whether the backup is signed by another key than the pinned or granted one.
+    pub fn is_other_signer(&self) -> bool {
+        matches!(self, Self::Open { source, .. }
+            if matches!(**source, OpenError::Header(HeaderError::WrongSigner { .. })))
+    }
+
     /// Returns the stable error code.
     pub fn code(&self) -> Code {
         match self {
@@ -280,14 +287,7 @@ impl OpenedBackup {
                 BundleOrigin::Unproven(signer.fingerprint())
             }
         };
-        // Anyone can encrypt to a public key, so an unverified backup must not become the baseline
-        // for rollback detection. Neither must a number that the cluster did not sign.
-        if origin == BundleOrigin::Proven
-            && store.offered_as() != RecencyClaim::Exactly
-            && info.original_sequence.is_none()
-        {
-            heads.observe(info.fleet, info.cluster, &info.cluster_name, offered);
-        }
+
         let newer_seen = seen.map(|seen| seen.sequence).filter(|seen| *seen > info.sequence);
         let mut opened = Self {
             env: env.clone(),
@@ -309,9 +309,26 @@ impl OpenedBackup {
             personal,
             external_keys: ExternalKeys::default(),
         };
+        opened.record_in(heads, &opened.info.cluster_name);
         opened.drop_withheld_items();
         opened.drop_lost_items().await?;
         Ok(opened)
+    }
+
+    /// Makes this backup the baseline for rollback detection, if it qualifies. Call it again after
+    /// [`Self::confirm_signer`]. Unless `name` is empty, it can never refer to another cluster.
+    pub fn record_in(&self, heads: &mut KnownHeads, name: &str) {
+        let BackupInfo { fleet, cluster, sequence, manifest, committed_ms, .. } = self.info;
+        // Anyone can encrypt to a public key, so an unverified backup must not become the baseline.
+        // Neither must a number that the cluster did not sign.
+        if self.origin == BundleOrigin::Proven
+            && self.store.offered_as() != RecencyClaim::Exactly
+            && self.info.original_sequence.is_none()
+        {
+            let (manifest_sequence, committed_ms) = (self.manifest_sequence, Some(committed_ms));
+            let seen = SeenHead { sequence, manifest, manifest_sequence, committed_ms };
+            heads.observe(fleet, cluster, name, seen);
+        }
     }
 
     /// Drops the items that contain a strongroom key file, which a personal key cannot decrypt.

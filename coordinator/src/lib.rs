@@ -18,6 +18,7 @@ mod raft;
 mod scheduled_snapshots;
 pub mod server;
 mod service;
+mod setting_findings;
 pub mod state;
 mod streams;
 pub mod telemetry;

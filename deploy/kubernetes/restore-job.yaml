@@ -56,11 +56,11 @@ spec:
             - --on-conflict=overwrite
             # The copies of overwritten objects end with the pod, unless you make `work` a persistent volume.
             - --safety-dir=/work
-            - --user-dir=/work
             # An earlier recovery may be in the backup.
             - --exclude=/*/*/strongroom-recovery
           env:
             - {name: HOME, value: /work}
+            - {name: STRONGROOM_USER_DIR, value: /work}
           envFrom:
             - secretRef: {name: restore-bucket}
           terminationMessagePolicy: FallbackToLogsOnError

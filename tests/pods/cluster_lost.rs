@@ -8,7 +8,7 @@ use tests::host::binary::workspace;
 
 use crate::bucket::{BUCKET_URL, Minio};
 use crate::fleet::{CLUSTER, items};
-use crate::scenario::{Scenario, or_skip};
+use crate::scenario::{BackgroundScript, Scenario, or_skip};
 use crate::start_page::{assert_shop_runs, create_shop, guide_blocks};
 
 /// Returns the runbook's commands that restore the workloads, recover the fleet, run the Job and
@@ -19,6 +19,28 @@ fn runbook_commands() -> [String; 4] {
     let (_, section) = page.split_once("## If the coordinators were lost").expect("the section");
     let commands: Vec<String> = blocks(section).into_iter().map(|block| block.text).collect();
     commands.try_into().expect("the section has four command blocks")
+}
+
+/// Starts the runbook's `fleet recover` in a terminal in which every question is answered with yes.
+/// Returns it with its output, once it waits for the agent.
+fn start_recovery(scenario: &Scenario, minio: &Minio, command: &str) -> (BackgroundScript, String) {
+    scenario.write("recover.sh", command);
+    let running = scenario.spawn(&minio.with_credentials(&format!(
+        "export CLUSTER={CLUSTER} SHELL=/bin/sh NO_COLOR=1
+         for n in 1 2 3; do export SHARE_$n=keys/share-$n-of-5.age; done
+         script -qfec 'bash recover.sh' recover.log < <(yes | head; sleep 1h)"
+    )));
+    let shown = scenario.until("the fleet is recovered", || {
+        let shown = scenario.attempt("cat recover.log").stdout;
+        assert!(!shown.contains("error["), "{shown}");
+        shown.contains("have this access?").then_some(shown)
+    });
+    (running, shown)
+}
+
+fn assert_finishes(scenario: &Scenario) {
+    let shown = scenario.until_output("cat recover.log", "Script done");
+    assert!(shown.contains("with your personal key") && shown.contains("is finished"), "{shown}");
 }
 
 #[test]
@@ -71,10 +93,12 @@ fn destroyed_cluster_is_recovered_from_the_bucket() {
     assert!(restored.contains(&advice), "{restored}");
 
     enter(&install.replace(" --wait", ""));
-    let recovered = enter(&recover);
+    let (_running, recovered) = start_recovery(&scenario, &minio, &recover);
     assert_eq!(scenario.voters().len(), 3);
     let printed = recovered.lines().map(str::trim).find(|line| line.starts_with("helm "));
     enter(printed.expect("the command that installs the agent"));
+    typed.push(recover.replace("\\\n", "").trim().to_owned());
+    assert_finishes(&scenario);
     let status = scenario.until_json("strongroom status", |status| {
         let cluster = &status["clusters"][0];
         let is_new = cluster["newest_proved"]["sequence"].as_u64() > Some(last);
@@ -94,7 +118,7 @@ fn destroyed_cluster_is_recovered_from_the_bucket() {
     }
     let findings = scenario.json("strongroom finding list");
     assert!(items(&findings).iter().all(|it| it["severity"] != "critical"), "{findings}");
-    assert!(items(&findings).iter().any(|it| it["kind"] == "restored"), "{findings}");
+    assert!(items(&findings).iter().all(|it| it["kind"] != "restored"), "{findings}");
     scenario.report(&format!(
         "workloads running after {running_after:.0?} and 1 command; protected after \
          {protected_after:.0?} and {} commands",
@@ -143,11 +167,15 @@ fn gitops_cluster_is_protected_again_without_a_commit() {
         .values()
         .replace("image.repository=", "")
         .replace(",image.tag=", ":");
+    let page = include_str!("../../docs/operations/cluster-lost.md");
+    let kustomization = page.split("```yaml").nth(1).and_then(|it| it.split("```").next());
+    scenario.write("kustomization.yaml", kustomization.expect("a YAML block"));
     let log = scenario.run(&minio.with_credentials(&format!(
-        "sed -e 's|image: .*|image: {image}|; s|BACKUP_ID|{CLUSTER}@{last}|; s|BUCKET_URL|{BUCKET_URL}|' \
-             deploy/kubernetes/restore-job.yaml > restore-job.yaml
-         KEY_DIR=.config/strongroom BUCKET_ENV=bucket.env
-         env | grep -E '^AWS_(ACCESS|SECRET|ENDPOINT)' > $BUCKET_ENV\n{job}"
+        "mkdir restore; cp .config/strongroom/{{personal.key,recovery.pub}} restore
+         sed -e 's|image: .*|image: {image}|; s|BACKUP_ID|{CLUSTER}@{last}|; s|BUCKET_URL|{BUCKET_URL}|' \
+             deploy/kubernetes/restore-job.yaml > restore/restore-job.yaml
+         cp kustomization.yaml restore
+         env | grep -E '^AWS_(ACCESS|SECRET|ENDPOINT)' > restore/bucket.env\n{job}"
     )));
     println!("{log}");
     assert_eq!(
@@ -164,16 +192,14 @@ fn gitops_cluster_is_protected_again_without_a_commit() {
         "kubectl -n strongroom-agent logs deployment/strongroom-agent",
         "enrollment_failed",
     );
-    let recovered = scenario.run(&minio.with_credentials(&format!(
-        "CLUSTER={CLUSTER}; for n in 1 2 3; do declare SHARE_$n=keys/share-$n-of-5.age; done
-         {} --old-fleet-is-off",
-        recover.trim_end()
-    )));
+    let recover = format!("{} --old-fleet-is-off", recover.trim_end());
+    let (_running, recovered) = start_recovery(&scenario, &minio, &recover);
     assert!(
         recovered.contains("manifests unchanged") && !recovered.contains("helm "),
         "{recovered}"
     );
     scenario.run(sync);
+    assert_finishes(&scenario);
     scenario.until_json("strongroom status", |status| {
         let cluster = &status["clusters"][0];
         cluster["newest_proved"]["sequence"].as_u64() > Some(last)

@@ -25,6 +25,7 @@ const RUNBOOKS: &[(&str, &str)] = runbooks![
     "consul-lost",
     "disk-full",
     "disks-rolled-back",
+    "finish",
     "fleet-moves",
     "machine-lost",
     "majority-lost",

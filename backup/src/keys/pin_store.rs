@@ -261,6 +261,15 @@ impl KnownHeads {
         true
     }
 
+    /// Ignores the backups that were committed after `time`. The file keeps them.
+    #[must_use]
+    pub fn as_of(mut self, time: LogTime) -> Self {
+        for known in self.clusters.values_mut() {
+            known.head.take_if(|head| head.committed_ms.is_some_and(|committed| committed > time));
+        }
+        self
+    }
+
     /// Saves any changes, if the store has a file. Takes a lock, merges concurrent changes from
     /// other processes, and replaces the file atomically with fsync and rename.
     ///
@@ -335,13 +344,17 @@ impl KnownHeads {
     }
 
     fn entry(&mut self, fleet: FleetId, id: ClusterId, name: &str) -> &mut KnownCluster {
-        self.clusters.entry(id).or_insert_with(|| KnownCluster {
+        let known = self.clusters.entry(id).or_insert_with(|| KnownCluster {
             fleet,
-            name: name.to_owned(),
+            name: String::new(),
             signing_key: None,
             former_signing_keys: Vec::new(),
             head: None,
-        })
+        });
+        if known.name.is_empty() {
+            name.clone_into(&mut known.name);
+        }
+        known
     }
 }
 
@@ -378,6 +391,12 @@ mod tests {
         let other = again.pin(FLEET, CLUSTER, "prod", SigningPublicKey::from_bytes([8; 32]));
         assert_eq!(other.unwrap_err().code(), Code::BadSignature);
         assert!(again.check_name(FLEET, "prod", CLUSTER).is_ok());
+        // A head that a grant has proved does not reserve the name, until the cluster is pinned.
+        let (mut granted, other) = (KnownHeads::in_memory(), ClusterId::ZERO);
+        granted.entry(FLEET, CLUSTER, "");
+        assert!(granted.check_name(FLEET, "prod", other).is_ok());
+        granted.entry(FLEET, CLUSTER, "prod");
+        assert!(granted.check_name(FLEET, "prod", other).is_err());
         let swapped = again.check_name(FLEET, "prod", ClusterId::ZERO);
         assert_eq!(swapped.unwrap_err().code(), Code::WrongCluster);
     }

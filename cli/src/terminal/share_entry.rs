@@ -12,30 +12,37 @@ use bundle::{MAX_SHARES, RecoveryShare, check_next};
 use clap::Args;
 use client::files::age_file::is_age_file;
 use client::files::keys::damaged_share;
-use client::files::share_request::ShareRequester;
+use client::files::share_request::{PastedLine, ShareRequester};
 use client::keyring::recovery::{LoadedRecoveryKey, ProvidedShare, combine_error};
 use client::{Error, Result, Session};
 use proto::input_file;
 use proto::input_file::InputLimit;
-use proto_types::{Code, file_text};
-use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
+use proto_types::{Code, KeyFingerprint, file_text};
+use rustix::termios::{
+    LocalModes, OptionalActions, QueueSelector, Termios, tcflush, tcgetattr, tcsetattr,
+};
 use zeroize::Zeroizing;
 
 use crate::terminal::identity::IdentityArgs;
 
 /// Number of consecutive invalid entries after which the prompt gives up.
 pub(crate) const MAX_INVALID_ENTRIES: u32 = 5;
+/// A longer line of an incomplete answer is probably followed by another.
+const WRAPPED_LINE_BYTES_MIN: usize = 60;
+/// The time in which the rest of a paste arrives.
+const PASTE_PAUSE: std::time::Duration = std::time::Duration::from_millis(300);
 /// Exceeds the size of the largest share set, including comments.
 const INPUT_LIMIT: InputLimit = InputLimit::new(64 << 10, "a list of shares");
 
 /// Adds to the `given` shares: prompts until the threshold is reached, or reads from a pipe. Fails
-/// on invalid or conflicting shares.
+/// on invalid or conflicting shares in a pipe. A prompt accepts only shares of `key`, if that is set.
 pub(crate) fn read_shares(
     given: Vec<ProvidedShare>,
     wanted: Option<usize>,
+    key: Option<KeyFingerprint>,
 ) -> Result<Vec<ProvidedShare>> {
     if std::io::stdin().is_terminal() {
-        prompt_for_shares(given, wanted)
+        prompt_for_shares(given, wanted, key)
     } else {
         read_lines(given)
     }
@@ -43,7 +50,7 @@ pub(crate) fn read_shares(
 
 /// Reads exactly one share.
 pub(crate) fn read_one_share() -> Result<ProvidedShare> {
-    let mut given = read_shares(Vec::new(), Some(1))?.into_iter();
+    let mut given = read_shares(Vec::new(), Some(1), None)?.into_iter();
     match (given.next(), given.next()) {
         (Some(share), None) => Ok(share),
         (None, _) => Err(Error::new(Code::KeyMissing, "no share was given")
@@ -80,14 +87,16 @@ impl Drop for NoEchoGuard {
     }
 }
 
-/// Prompts for shares on the terminal. Two empty lines in a row end the input.
+/// Prompts for shares on the terminal. While a request is open, only Ctrl-D or Ctrl-C ends the input,
+/// so that no pasted text discards the answers.
 fn prompt_for_shares(
     mut given: Vec<ProvidedShare>,
     wanted: Option<usize>,
+    key: Option<KeyFingerprint>,
 ) -> Result<Vec<ProvidedShare>> {
-    let _unseen = NoEchoGuard::begin().map_err(|error| unreadable("the terminal", &error))?;
-    let mut slips = 0;
-    let requester = ShareRequester::generate();
+    let unseen = NoEchoGuard::begin().map_err(|error| unreadable("the terminal", &error))?;
+    let (mut slips, mut is_answer) = (0, false);
+    let mut requester = ShareRequester::generate();
     let request = requester.request();
     // The text before the next prompt. A holder's own share needs no request.
     let mut slip = match wanted {
@@ -99,13 +108,19 @@ fn prompt_for_shares(
             request.code()
         ),
     };
-    let (mut is_in_comment, mut may_end) = (false, wanted.is_some());
+    // Whether the next line probably belongs to the same paste, and so needs no prompt.
+    let (mut is_continued, mut is_in_comment) = (false, false);
     // The shares of another set, in case the first ones were the wrong ones.
     let mut others: Vec<ProvidedShare> = Vec::new();
     loop {
         let needed = given.first().map(|first| usize::from(first.share.set().threshold()));
         let needed = wanted.or(needed);
         if needed.is_some_and(|needed| given.len() >= needed) {
+            if is_answer {
+                // The rest of the pasted message must not answer the next question.
+                std::thread::sleep(PASTE_PAUSE);
+                let _ = tcflush(&unseen.terminal, QueueSelector::IFlush);
+            }
             return Ok(given);
         }
         let number = given.len() + 1;
@@ -114,8 +129,11 @@ fn prompt_for_shares(
             Some(needed) => format!("share {number} of {needed} (not shown): "),
             None => format!("share {number} (not shown): "),
         };
-        let prompt =
-            if is_in_comment { String::new() } else { std::mem::take(&mut slip) + &prompt };
+        let prompt = if std::mem::take(&mut is_continued) {
+            String::new()
+        } else {
+            std::mem::take(&mut slip) + &prompt
+        };
         let typed = match rpassword::prompt_password(prompt) {
             Ok(typed) => Zeroizing::new(typed),
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(given),
@@ -124,21 +142,53 @@ fn prompt_for_shares(
         // A share file starts with comments.
         is_in_comment =
             typed.trim_start().starts_with('#') || is_in_comment && typed.trim().is_empty();
+        is_continued = is_in_comment;
         if is_in_comment {
             continue;
         } else if typed.trim().is_empty() {
-            if std::mem::replace(&mut may_end, true) {
+            if wanted.is_some() {
                 return Ok(given);
             }
-            "to give up, and discard the request and its answers, press Enter again\n"
+            "to give up, and discard the request and its answers, press Ctrl-D\n"
                 .clone_into(&mut slip);
             continue;
         }
-        may_end = wanted.is_some();
-        let text = requester.open(&typed).unwrap_or(Ok(typed));
+        let line = requester.read_line(&typed);
+        is_answer = matches!(line, PastedLine::Share(_));
+        let text = match line {
+            PastedLine::Share(text) => text,
+            // A share can follow an answer that was cut short.
+            PastedLine::Incomplete { .. } if has_share(&typed) => typed,
+            PastedLine::Incomplete { is_start } => {
+                is_continued = !is_start && typed.len() > WRAPPED_LINE_BYTES_MIN;
+                "the answer is incomplete so far; paste the rest, or all of it again\n"
+                    .clone_into(&mut slip);
+                continue;
+            }
+            PastedLine::OtherRequest => {
+                "this answers another request, and the holder has to answer the one above\n"
+                    .clone_into(&mut slip);
+                continue;
+            }
+            PastedLine::Other if typed.starts_with('>') && !has_share(&typed) => {
+                continue;
+            }
+            PastedLine::Other => typed,
+        };
+        slip.clear();
         let parse = |before: &[ProvidedShare]| {
-            let text = text.as_ref().map_err(Error::clone)?;
-            parse_next_share(text, format!("share {number} as typed"), before)
+            let share = parse_next_share(
+                text.trim_start_matches(['>', ' ']),
+                format!("share {number} as typed"),
+                before,
+            )?;
+            match key.filter(|key| !share.share.set().is_of(*key)) {
+                Some(key) => Err(Error::new(
+                    Code::WrongKey,
+                    format!("this is not a share of the key {}", key.short()),
+                )),
+                None => Ok(share),
+            }
         };
         if let (Some(first), Ok(share)) = (given.first(), parse(&others))
             && first.share.set() != share.share.set()
@@ -163,13 +213,17 @@ fn prompt_for_shares(
             }
             Err(error) => {
                 slips += 1;
-                if slips == MAX_INVALID_ENTRIES {
+                if slips == MAX_INVALID_ENTRIES && wanted.is_some() {
                     return Err(error);
                 }
                 slip = format!("{}; type it again\n", plain(error.cli_message()));
             }
         }
     }
+}
+
+fn has_share(line: &str) -> bool {
+    line.to_lowercase().contains("srshare1")
 }
 
 fn parse_next_share(text: &str, place: String, given: &[ProvidedShare]) -> Result<ProvidedShare> {
@@ -261,7 +315,7 @@ impl ShareArgs {
             self.share.iter().map(|path| ProvidedShare::decrypt(path, session.identities()));
         let mut shares = files.collect::<Result<Vec<_>>>()?;
         if self.shares {
-            shares = read_shares(shares, None)?;
+            shares = read_shares(shares, None, None)?;
         }
         LoadedRecoveryKey::from_shares(&shares).map(Some)
     }

@@ -5,6 +5,7 @@ use std::cmp::Ordering;
 use backup::text::escape::plain;
 use client::datetime;
 use client::fleet::findings::FindingView;
+use client::fleet::status::Guarantee;
 use client::fleet::status::{ClusterStatusView, NodeView, StatusView, VoterChangeView};
 use jiff::tz::TimeZone;
 use proto_types::LogTime;
@@ -184,19 +185,25 @@ impl StatusText for StatusView {
     fn level_line(&self) -> String {
         let highest = self.nodes.iter().map(|node| node.level_max).max().unwrap_or(0);
         let holding = self.nodes.iter().filter(|node| node.level_max <= self.level);
-        let names: Vec<String> = holding.map(|node| plain(&node.name)).collect();
-        if highest <= self.level || names.is_empty() {
-            return if is_wide() {
-                format!("level        {}\n", self.level)
-            } else {
-                String::new()
-            };
+        let (pinned, old): (Vec<_>, Vec<_>) = holding.partition(|node| node.level_pinned);
+        let names =
+            |nodes: &[&NodeView]| Vec::from_iter(nodes.iter().map(|it| plain(&it.name))).join(", ");
+        let mut causes = Vec::new();
+        if !pinned.is_empty() {
+            causes.push(format!("pinned by upgrade.level_max on: {}", names(&pinned)));
         }
-        format!(
-            "level        {} (feature level {highest} needs an upgrade of: {})\n",
-            self.level,
-            names.join(", ")
-        )
+        if highest > self.level && !old.is_empty() {
+            causes.push(format!("feature level {highest} needs an upgrade of: {}", names(&old)));
+        }
+        // A setting without effect has a finding.
+        let gaps =
+            Guarantee::ALL.iter().filter(|it| it.setting.is_none() && it.is_missing_at(self.level));
+        let gaps: String = gaps.map(|it| format!("             {}\n", it.describe())).collect();
+        match causes.join("; ").as_str() {
+            "" if gaps.is_empty() && !is_wide() => String::new(),
+            "" => format!("level        {}\n{gaps}", self.level),
+            causes => format!("level        {} ({causes})\n{gaps}", self.level),
+        }
     }
 
     fn node_rows(&self) -> String {

@@ -310,6 +310,7 @@ pub(crate) fn agent_lines(agent: &AgentInstallView) -> String {
             agent.old_keys_flags
         );
     }
+    text += "Afterward, run `strongroom fleet recover --finish`, which takes any remaining steps and checks a new backup.\n";
     let step = match agent.needs_manifests {
         true => "apply the agent's manifests as before, and give it a token",
         false => "install the agent from a clone of the repository",
@@ -329,7 +330,7 @@ pub(crate) fn agent_next_step(needs_manifests: bool, install_command: &str) -> S
              agent of version 0.3.0 or earlier also needs this command:\n\n  {install_command}"
         ),
         false => format!(
-            "{start} If a GitOps tool installs the agent, you are done. Otherwise run:\n\n  {install_command}"
+            "{start} Let your GitOps tool install the agent, or run:\n\n  {install_command}"
         ),
     }
 }

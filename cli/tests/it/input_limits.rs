@@ -60,6 +60,7 @@ fleet recover --from file:///proc/self/cwd/k --dir new --listen ADDRESS {--setti
 fleet renew --recovery-key recovery.key --config @
 fleet renew --config c/coordinator.toml {--recovery-key,--share} @
 fleet authority rotate {--recovery-key,--share} @
+fleet recover --finish --recovery-pub @
 key attest --offline share.txt --recovery-pub @
 key attest --offline share.txt --recovery-pub k/recovery.pub --identity @
 key answer --request age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p @

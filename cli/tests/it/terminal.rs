@@ -137,10 +137,15 @@ fn shares_of_remote_holders_open_only_for_their_request() {
     // Neither a share of another set nor a stray Enter loses the request.
     terminal.type_line(&ShareFixture::of(&agent_fixture("recovery.key")).text(2));
     terminal.type_line("");
-    terminal.read_until("press Enter again");
+    terminal.read_until("press Ctrl-D");
+    terminal.type_line(&"\nThanks\n".repeat(6));
     terminal.type_line(&format!("Bob 03:12 `{first}`"));
     terminal.read_until("the set that has more shares");
-    terminal.type_line(&line_of(answer(&holders, 4, &request, &code.replace(' ', "-"))).unwrap());
+    // A mail program has wrapped and quoted this answer.
+    let fourth = line_of(answer(&holders, 4, &request, &code.replace(' ', "-"))).unwrap();
+    for line in fourth.trim().as_bytes().chunks(70) {
+        terminal.type_line(&format!("> {}\n", str::from_utf8(line).unwrap()));
+    }
     terminal.read_until("share 3 of 3 (not shown): ");
     // The output of `age -d` is a whole share file.
     terminal.type_line(&std::fs::read_to_string(holders.directory().join("share-5")).unwrap());

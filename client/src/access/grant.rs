@@ -16,7 +16,7 @@ use serde::Serialize;
 use super::agents::{ClusterStatus, PendingCluster, leaf_of, pinned_key};
 use super::list::{matches_any, outside_limit, unsigned};
 use super::wait::AccessWait;
-use super::{AccessKeys, UserKey, lockout};
+use super::{AccessKeys, AccessListView, LoadedRecoveryKey, UserKey, lockout};
 use crate::keyring::access_log::{AccessLog, Tolerance};
 use crate::name_list::first_names;
 use crate::selector::{Selector, unknown_cluster};
@@ -320,7 +320,7 @@ impl Client {
                 let signed = after.leaves_of(it.leaf.id);
                 // A lost agent may have shared only some keys. The shares provide the others.
                 let is_incomplete = !it.holders.contains(&fingerprint)
-                    || keys.recovery.is_some() && !it.is_online();
+                    || keys.recovery.is_some() && (!it.is_online() || signed.len() > 1);
                 !signed.is_empty() && (is_incomplete || signed != before.leaves_of(it.leaf.id))
             };
             let awaited = clusters.iter().filter(lacks_keys).map(|it| it.leaf.id).collect();
@@ -337,6 +337,51 @@ impl Client {
         warnings.iter().for_each(|warning| self.observer().warn(warning));
         let lockout_warning = lockout::warning(&grants, &clusters, keys);
         Ok(AccessPlan { grants, removed_signer: None, log, lockout_warning })
+    }
+
+    /// Replaces an access log that has lost entries with a new one that has the `reviewed` signers and
+    /// grants, except those that no longer match their user. Returns the plan that signs the grants.
+    #[proto::boxed]
+    pub async fn restart_access_log(
+        &self,
+        reviewed: &AccessListView,
+        recovery: &LoadedRecoveryKey,
+    ) -> Result<AccessPlan> {
+        self.require_reviewed().await?;
+        let quiet = self.with_session(self.session().with_observer(std::sync::Arc::new(())));
+        let mut log = quiet.access_log("", Tolerance::Rollback).await?;
+        recovery.check(log.recovery.fingerprint(), "the fleet")?;
+        let (mut grants, (_, clusters)) = (Vec::new(), self.cluster_statuses("").await?);
+        for view in reviewed.grants.iter().filter(|it| it.matches_user()) {
+            let grant = log
+                .state
+                .grants
+                .get(&view.user)
+                .filter(|it| it.key.fingerprint() == view.fingerprint);
+            let Some(grant) = grant else { continue };
+            let is_reviewed = |leaf: &ClusterLeaf| view.clusters.contains(&leaf.name);
+            let set = self.cluster_set(grant.clusters).await?;
+            let after = ClusterSet::new(set.leaves().iter().filter(|it| is_reviewed(it)).cloned());
+            let awaited =
+                clusters.iter().filter(|it| is_reviewed(&it.leaf)).map(|it| it.leaf.id).collect();
+            let key = UserKey { user: view.user.clone(), key: grant.key, is_confirmed: true };
+            let (selectors, before) = (grant.selectors.clone(), ClusterSet::default());
+            grants.push(PlannedGrant { key, selectors, before, after, awaited, is_named: false });
+        }
+        let mut signers = log.state.signers.clone();
+        signers.retain(|user, key| {
+            !reviewed.former_admins.contains(user)
+                && reviewed
+                    .signers
+                    .iter()
+                    .any(|it| it.user == *user && it.fingerprint == key.fingerprint())
+        });
+        if signers.is_empty() {
+            signers.extend([self.own_key().await?]);
+        }
+        log.reset();
+        self.set_signers(&mut log, &recovery.secret().signing_key(), signers).await?;
+        Ok(AccessPlan { grants, removed_signer: None, log, lockout_warning: None })
     }
 
     /// Adds a cluster's new signing key to the grants that have an earlier one, and waits until the

@@ -40,6 +40,13 @@ pub struct GrantView {
     pub is_inactive: bool,
 }
 
+impl GrantView {
+    /// Returns whether the user's login allows the grant, so that it may grow.
+    pub fn matches_user(&self) -> bool {
+        self.is_current_key && !self.is_inactive && self.outside_limit.is_empty()
+    }
+}
+
 /// The verified contents of the access log.
 #[derive(Debug, Serialize)]
 pub struct AccessListView {
@@ -118,12 +125,43 @@ impl Client {
         cluster: Option<&str>,
         selector: &Selector,
     ) -> Result<(AccessListView, Option<Error>)> {
+        self.inspect_access_with(cluster, selector, Tolerance::LostEntries).await
+    }
+
+    /// Lists the access of a recovered fleet, and returns whether its log must be replaced. It is `None`
+    /// for a fleet that has neither a log nor a review.
+    #[proto::boxed]
+    pub async fn inspect_recovered_access(&self) -> Result<Option<(AccessListView, bool)>> {
+        let has_log = backup::keys::access::FetchedLog::fetch(self, None, "").await?.head.is_some();
+        if !has_log && self.require_reviewed().await.is_ok() {
+            return Ok(None);
+        }
+        let all = Selector::default();
+        let quiet = self.with_session(self.session().with_observer(std::sync::Arc::new(())));
+        // After a repeated rotation, only the retired key has signed the log.
+        if has_log && !quiet.access_log("", Tolerance::Rollback).await?.is_endorsed(self.fleet()) {
+            return Ok(Some((
+                quiet.inspect_access_with(None, &all, Tolerance::Rollback).await?.0,
+                true,
+            )));
+        }
+        let (view, rollback) = self.inspect_access(None, &all).await?;
+        let is_rejected = view.pending.iter().any(|it| it.state == AgentState::Diverged);
+        Ok(Some((view, is_rejected || rollback.is_some())))
+    }
+
+    async fn inspect_access_with(
+        &self,
+        cluster: Option<&str>,
+        selector: &Selector,
+        tolerance: Tolerance,
+    ) -> Result<(AccessListView, Option<Error>)> {
         let (users, mut clusters) = self.cluster_statuses(cluster.unwrap_or_default()).await?;
         clusters.retain(|cluster| selector.matches(|key| cluster.labels.get(key)));
         if clusters.is_empty() {
             selector.select(Vec::new())?;
         }
-        let log = self.access_log("", Tolerance::LostEntries).await?;
+        let log = self.access_log("", tolerance).await?;
         let (sets, pins) = (self.granted_sets(&log, &clusters).await?, self.heads()?);
         let is_filtered = cluster.is_some() || !selector.is_empty();
         let mut grants = Vec::new();

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use backup::text::escape::plain;
+use coordinator_core::Guarantee;
 use proto::v1;
 use proto::v1::enrolment_client::EnrolmentClient;
 use proto_types::{Code, count};
@@ -19,6 +20,10 @@ pub use self::UserView as OperatorView;
 
 /// The audit log's action for a new enrollment token.
 const CREATE_TOKEN: &str = "create-enrol-token";
+const CREATE_JOIN_TOKEN: &str = "create-join-token";
+const TOKENS_ADVICE: &str = "This user has created such tokens. A join token lasts up to 24 hours, and \
+    gives its holder the CA key and the bucket's credentials. Raise the feature level and repeat this \
+    command, or watch `strongroom node list` and `strongroom user list` until the tokens expire";
 /// Maximum number of a user's token creations that are read from the audit log.
 const AUDITED_TOKENS_MAX: u64 = 100_000;
 
@@ -267,9 +272,12 @@ impl Client {
             has_grant: log.grants.contains_key(&it.name),
             is_signer: log.signers.contains_key(&it.name),
         };
-        let invited = self.audited_tokens("create-join-token", format!("operator {name}")).await?;
+        let invited = self.audited_tokens(CREATE_JOIN_TOKEN, format!("operator {name}")).await?;
         let joined =
             parties("coordinator").filter(|it| invited.values().any(|name| *name == it.name));
+        if !invited.is_empty() {
+            self.warn_without(Guarantee::TOKENS, TOKENS_ADVICE).await;
+        }
         let join_tokens = join_tokens.iter().map(|token| EndedToken {
             id: id(&token.token_hash),
             purpose: format!("coordinator {}", token.cluster),
@@ -289,6 +297,20 @@ impl Client {
                 .chain(waiting.map(|it| it.name.clone()))
                 .collect(),
         })
+    }
+
+    /// Warns if tokens that a user has created survive a reduction of that user's access.
+    pub(crate) async fn warn_of_open_tokens(&self, name: &str) {
+        if !self.brief_status(true).await.is_ok_and(|it| Guarantee::TOKENS.is_missing_at(it.level))
+        {
+            return;
+        }
+        for action in [CREATE_TOKEN, CREATE_JOIN_TOKEN] {
+            let created = self.audited_tokens(action, format!("operator {name}")).await;
+            if !created.is_ok_and(|it| it.is_empty()) {
+                return self.warn_without(Guarantee::TOKENS, TOKENS_ADVICE).await;
+            }
+        }
     }
 
     /// Like [`Self::revoke_login`], but warns if the user still has a grant or is a signer.
@@ -373,6 +395,9 @@ impl Client {
             _ => error,
         })?;
         self.warn_if_unrecorded().await;
+        if limit.is_some() {
+            self.warn_of_open_tokens(name).await;
+        }
         // The limit is already set, so a failure to list the clusters is not an error.
         if let Some(limit) = limit
             && let Err(error) = self.select_clusters(limit, false).await

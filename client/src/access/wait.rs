@@ -77,6 +77,12 @@ impl<'a> AccessWait<'a> {
     ) -> Option<AgentState> {
         let (leaf, is_rotating) = (&cluster.leaf, self.rotating.contains(&cluster.leaf.id));
         let readers = self.grants.iter().filter(|grant| grant.awaited.contains(&leaf.id));
+        // No agent has the keys from before its signing key was replaced.
+        for grant in readers.clone().filter(|_| keys.recovery.is_some()) {
+            if grant.after.leaves_of(leaf.id).iter().any(|signed| signed != leaf) {
+                self.share_once(client, keys, leaf, grant).await;
+            }
+        }
         let is_holder = |grant: &PlannedGrant| cluster.holders.contains(&grant.key.fingerprint());
         // Sharing converts the wrapped keys to a format that an old agent cannot read, so the signer
         // has to name its cluster.

@@ -37,7 +37,8 @@ fn resolve_from(
             variables.entry(name.to_owned()).or_insert(value);
         }
     }
-    let is_option = |name: &str| ![CA_VARIABLE, "AZURE_CONFIG_DIR"].contains(&name);
+    let own = [CA_VARIABLE, "AZURE_CONFIG_DIR", "AWS_CONTAINER_AUTHORIZATION_TOKEN"];
+    let is_option = |name: &str| !own.contains(&name);
     let options = variables.clone().into_iter().filter(|(name, _)| is_option(name));
     let options = BucketSettings::options_from_env(url, options);
     let mut settings = BucketSettings { url: url.to_owned(), options, ..BucketSettings::default() };
@@ -143,6 +144,10 @@ pub(super) fn remedy(settings: &BucketSettings, login: Option<CloudLogin>) -> St
         None if settings.options.keys().all(|name| is_location(name)) => format!(
             "the environment has no credentials, so this machine's cloud identity was tried: \
              {log_in}, or set {credentials}. Also check {address}"
+        ),
+        None if settings.url.starts_with("az:") && !settings.names_account() => format!(
+            "this machine's managed identity was tried. To use your own login, unset AZURE_CLIENT_ID \
+             and any other variable that selects an identity, and {log_in}. Also check {address}"
         ),
         None => format!("check {credentials}. Also check {address}"),
     }

@@ -23,6 +23,12 @@ impl ObjectClient {
         Ok((Self { bucket, time: Some(time), ..self }, versions))
     }
 
+    /// Returns a read-only client for one version of one object.
+    #[cfg(feature = "server")]
+    pub(crate) fn only(&self, version: &StoredVersion) -> Self {
+        Self { bucket: self.bucket.at(std::slice::from_ref(version), u64::MAX), ..self.clone() }
+    }
+
     async fn versions(&self) -> Result<Vec<StoredVersion>> {
         if !self.url().starts_with("s3:") {
             return Err(Error::usage("--bucket-at requires an s3:// bucket")
@@ -44,7 +50,7 @@ impl ObjectClient {
 }
 
 /// Returns when the damage began that is not repaired, and the last time before the catalog's damage
-/// at which it got a new record.
+/// at which a record or the audit log was saved.
 fn find_damage(versions: &[StoredVersion]) -> Option<(u64, u64)> {
     let histories = histories(versions, u64::MAX);
     let record = |name: &str| name.strip_prefix(CATALOG)?.get(1..)?.parse::<RecordName>().ok();
@@ -75,7 +81,21 @@ fn find_damage(versions: &[StoredVersion]) -> Option<(u64, u64)> {
     let records = records.filter(|it| it.name.starts_with(CATALOG) && !it.is_delete_marker);
     let intact =
         records.map(|it| it.modified_ms).filter(|time| damaged.is_none_or(|it| *time < it));
-    damaged.or(in_bundles.into_iter().max()).zip(intact.max())
+    let intact = intact.max()?;
+    // The audit log is saved later than the catalog. A deletion in between may be an intruder's.
+    let is_needed = |name: &str| match (record(name), name.parse::<FleetRecordName>()) {
+        (Some(it), _) => Some(&it) >= newest_full.get(&it.cluster),
+        (_, Ok(_)) => Some(name) == fleet_record.as_deref(),
+        _ => name.starts_with(CATALOG) || name.ends_with(".segment"),
+    };
+    let needed = histories.iter().filter(|(name, _)| is_needed(name));
+    let changes =
+        needed.flat_map(|(_, history)| history.iter().rev().skip(1)).map(|it| it.modified_ms);
+    let limit = changes.filter(|time| *time > intact).chain(damaged).min().unwrap_or(u64::MAX);
+    let tails = histories.values().filter_map(|history| history.last());
+    let tails = tails.filter(|it| it.name.ends_with(".tail") && it.modified_ms < limit);
+    let saved = tails.map(|it| it.modified_ms).fold(intact, u64::max);
+    Some((damaged.or(in_bundles.into_iter().max())?, saved))
 }
 
 /// Recommends `--bucket-at` if `error` is about missing or damaged objects in the bucket at `url`.
@@ -94,7 +114,7 @@ pub async fn advise(error: Error, url: &str, time: Option<LogTime>, env: &Env) -
             let [damaged, intact] = [damaged, intact].map(|it| rfc3339(LogTime::from_millis(it)));
             format!(
                 "objects were overwritten or deleted at {damaged}: to read their earlier versions, \
-                 pass `--bucket-at {intact}`, which omits any later backups and revocations"
+                 pass `--bucket-at {intact}`, which omits any later backups, revocations and audit events"
             )
         }
         _ if time.is_some() => {
@@ -126,6 +146,7 @@ mod tests {
         let names = [1, 2, 3].map(|it| format!("catalog/{}/{it}-0-{it}.full", "1".repeat(32)));
         let [a, b, c] = names.each_ref().map(String::as_str);
         let bundle = &*format!("11/11/{}-1", "1".repeat(64));
+        let tail = "audit/1/0-5-16-ab.tail";
         let usual = [(MARKER, 1, 9), (bundle, 1, 9), (a, 2, 9), (b, 3, 9), (a, 4, 0)];
         for (later, expected) in [
             (&[][..], None),
@@ -133,6 +154,9 @@ mod tests {
             (&[(b, 5, 1), (b, 7, 0), (MARKER, 8, 0)], Some((5, 3))),
             (&[(b, 5, 0), (MARKER, 6, 0)], Some((6, 3))),
             (&[(bundle, 5, 1), (c, 6, 9)], Some((5, 6))),
+            (&[(tail, 5, 9), (tail, 7, 1), (b, 8, 1)], Some((8, 5))),
+            (&[(b, 5, 0), (tail, 6, 9), (MARKER, 7, 0)], Some((7, 3))),
+            (&[(b, 5, 1), (tail, 6, 9)], Some((5, 3))),
             // The first accident is over when the second one begins.
             (&[(b, 5, 1), (bundle, 5, 1), (c, 6, 9), (b, 7, 0), (c, 8, 1)], Some((8, 6))),
             (&[(MARKER, 5, 0), (MARKER, 6, 9), (c, 7, 9), (MARKER, 8, 1)], Some((8, 7))),

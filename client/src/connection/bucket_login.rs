@@ -17,6 +17,10 @@ type Variables = BTreeMap<String, String>;
 const AWS_CLI_SETTINGS: [&str; 5] =
     ["sso_session", "sso_start_url", "role_arn", "credential_process", "login_session"];
 
+const AWS_CLI_CREDENTIALS: &str = "aws configure export-credentials --format process";
+const GCLOUD_DEFAULT_TOKEN: &str = "gcloud auth application-default print-access-token";
+const GOOGLE_FILE: &str = "GOOGLE_APPLICATION_CREDENTIALS";
+
 /// A personal login that supplies a bucket's credentials.
 #[derive(Debug)]
 pub(super) struct CloudLogin {
@@ -32,11 +36,22 @@ pub(super) fn apply(
 ) -> Result<Option<CloudLogin>> {
     settings.options.retain(|name, _| !PROFILE_VARIABLES.contains(&name.as_str()));
     let command = match settings.url.split_once("://") {
+        Some(("gs", _)) if needs_gcloud(settings)? => {
+            settings.options.remove(GOOGLE_FILE);
+            settings.token_command = Some(GCLOUD_DEFAULT_TOKEN);
+            let (name, renewal) = (
+                GOOGLE_FILE.to_owned(),
+                "check that file, and that gcloud is installed".to_owned(),
+            );
+            return Ok(Some(CloudLogin { name, renewal }));
+        }
         _ if settings.names_account() => None,
         Some(("gs", _)) => use_gcloud(settings, variables),
         Some(("s3", _)) => return use_aws_profile(settings, variables),
         // Any other option selects a managed identity.
-        Some(("az", _)) if settings.options.keys().all(|name| is_location(name)) => {
+        Some(("az", _))
+            if settings.options.keys().all(|name| is_location(name) || is_tenant(name)) =>
+        {
             let directory = locate(variables, "AZURE_CONFIG_DIR", ".azure");
             read(directory.map(|it| it.join("azureProfile.json")))?.contains("\"user\"").then(
                 || {
@@ -48,6 +63,24 @@ pub(super) fn apply(
         _ => None,
     };
     Ok(command.map(|it| CloudLogin { name: format!("`{it}`"), renewal: "run it again".to_owned() }))
+}
+
+/// Returns whether an Azure variable only names the directory, which other tools often need.
+fn is_tenant(variable: &str) -> bool {
+    variable.ends_with("TENANT_ID") || variable.contains("AUTHORITY")
+}
+
+/// Returns whether the only Google credentials are a file of a type that `object_store` cannot read.
+fn needs_gcloud(settings: &BucketSettings) -> Result<bool> {
+    let mut others = settings.clone();
+    let file = read(others.options.remove(GOOGLE_FILE).map(PathBuf::from))?;
+    let file = serde_json::from_str::<serde_json::Value>(&file);
+    Ok(!others.names_account()
+        && file.is_ok_and(|it| it["type"].is_string() && !is_readable_type(&it)))
+}
+
+fn is_readable_type(file: &serde_json::Value) -> bool {
+    matches!(file["type"].as_str(), Some("authorized_user" | "service_account"))
 }
 
 /// Returns the path in `variable`, or else the `default` in the home directory.
@@ -69,10 +102,8 @@ fn use_gcloud(settings: &mut BucketSettings, variables: &Variables) -> Option<&'
     let defaults = read(Some(directory.join("application_default_credentials.json"))).ok()?;
     if let Ok(defaults) = serde_json::from_str::<serde_json::Value>(&defaults) {
         // `object_store` reads these types from the default directory, without gcloud.
-        if variables.contains_key("CLOUDSDK_CONFIG")
-            || !matches!(defaults["type"].as_str(), Some("authorized_user" | "service_account"))
-        {
-            settings.token_command = Some("gcloud auth application-default print-access-token");
+        if variables.contains_key("CLOUDSDK_CONFIG") || !is_readable_type(&defaults) {
+            settings.token_command = Some(GCLOUD_DEFAULT_TOKEN);
         }
         return Some("gcloud auth application-default login");
     }
@@ -121,8 +152,10 @@ fn use_aws_profile(
         variables.entry(CA_VARIABLE.to_owned()).or_insert(path.clone());
     }
     let flag = format!("--profile {}", quoted(name));
+    // `object_store` reads a container's token only from a file, but CloudShell passes it directly.
+    let is_container = options.remove("AWS_CONTAINER_CREDENTIALS_FULL_URI").is_some();
     let renewal = if AWS_CLI_SETTINGS.iter().any(|key| profile.contains_key(*key)) {
-        settings.token_command = Some("aws configure export-credentials --format process");
+        settings.token_command = Some(AWS_CLI_CREDENTIALS);
         format!("log in again with AWS CLI 2.9 or later, for example with `aws sso login {flag}`")
     } else if profile.contains_key("aws_access_key_id")
         && !options.contains_key("AWS_ACCESS_KEY_ID")
@@ -132,6 +165,10 @@ fn use_aws_profile(
             options.extend(profile.get(key).map(|value| (key.to_uppercase(), value.clone())));
         }
         format!("run `aws configure {flag}`")
+    } else if is_container {
+        settings.token_command = Some(AWS_CLI_CREDENTIALS);
+        let renewal = "restart the shell, which needs AWS CLI 2.9 or later".to_owned();
+        return Ok(Some(CloudLogin { name: "container's AWS credentials".to_owned(), renewal }));
     } else {
         return Ok(None);
     };

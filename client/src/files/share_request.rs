@@ -14,6 +14,8 @@ use zeroize::Zeroizing;
 use crate::{Error, Result};
 
 const ANSWER_PREFIX: &str = "sranswer1";
+/// About twice the length of an answer.
+const ANSWER_BYTES_MAX: usize = 1024;
 const CODE_DOMAIN: &[u8] = b"strongroom share request v1\0";
 /// Number of groups of four digits in a code. Someone who replaces the request can search offline for
 /// a key with the same code, so it needs about 80 bits.
@@ -62,33 +64,57 @@ impl ShareRequest {
 }
 
 /// The one-time key that decrypts the answers to one request.
-pub struct ShareRequester(Identity);
+pub struct ShareRequester {
+    identity: Identity,
+    /// The lines of an unfinished answer.
+    partial: Option<String>,
+}
 
 impl ShareRequester {
     /// Creates a new key.
     pub fn generate() -> Self {
-        Self(Identity::generate())
+        Self { identity: Identity::generate(), partial: None }
     }
 
     /// Returns the request for the holders.
     pub fn request(&self) -> ShareRequest {
-        ShareRequest(self.0.to_public())
+        ShareRequest(self.identity.to_public())
     }
 
-    /// Returns the text of the share in an answer, or `None` if `line` has no answer. Chat programs
-    /// may add a name before it.
-    pub fn open(&self, line: &str) -> Option<Result<Zeroizing<String>>> {
-        let encoded = line.split_once(ANSWER_PREFIX)?.1.replace([' ', '`', '"', '\r', '\n'], "");
-        let encrypted = BASE64_STANDARD_NO_PAD.decode(encoded).unwrap_or_default();
-        Some(match age::decrypt(&self.0, &encrypted).map(Zeroizing::new) {
-            Ok(text) => Ok(String::from_utf8_lossy(&text).into_owned().into()),
-            Err(age::DecryptError::NoMatchingKeys) => Err(Error::new(
-                Code::WrongKey,
-                "this answers another request, and the holder has to answer the one above",
-            )),
-            Err(_) => {
-                Err(Error::new(Code::Damaged, "the answer is incomplete, or is not on one line"))
+    /// Reads the next pasted line. Chat and mail programs may wrap an answer, quote its lines, and add
+    /// text around it.
+    pub fn read_line(&mut self, line: &str) -> PastedLine {
+        let (start, rest) =
+            line.split_once(ANSWER_PREFIX).map_or((None, line), |it| (Some(String::new()), it.1));
+        let Some(mut encoded) = start.or(self.partial.take()) else { return PastedLine::Other };
+        self.partial = None;
+        let words = rest.split(|c: char| !c.is_ascii_alphanumeric() && c != '+' && c != '/');
+        for word in words.filter(|word| !word.is_empty()) {
+            encoded.push_str(word);
+            let encrypted = BASE64_STANDARD_NO_PAD.decode(&encoded).unwrap_or_default();
+            match age::decrypt(&self.identity, &encrypted).map(Zeroizing::new) {
+                Ok(text) => {
+                    return PastedLine::Share(String::from_utf8_lossy(&text).into_owned().into());
+                }
+                Err(age::DecryptError::NoMatchingKeys) => return PastedLine::OtherRequest,
+                Err(_) if encoded.len() > ANSWER_BYTES_MAX => return PastedLine::Other,
+                Err(_) => {}
             }
-        })
+        }
+        self.partial = Some(encoded);
+        PastedLine::Incomplete { is_start: line.contains(ANSWER_PREFIX) }
     }
+}
+
+/// The meaning of one line of input.
+pub enum PastedLine {
+    /// It completes an answer, which has this share.
+    Share(Zeroizing<String>),
+    /// It belongs to an answer that needs more lines.
+    Incomplete {
+        is_start: bool,
+    },
+    OtherRequest,
+    /// It is not part of an answer.
+    Other,
 }

@@ -43,7 +43,8 @@ pub(crate) async fn access_log(
     verifier.verify(fetched, &reported, Tolerance::Rollback).map_err(|error| {
         error.with_remedy(format!(
             "check that {} is the bucket of the fleet that you logged in to; if it is, someone who \
-             can write to it has altered the grants",
+             can write to it has altered the grants. A state from before a key rotation needs the \
+             retired key's shares instead",
             bucket.url()
         ))
     })

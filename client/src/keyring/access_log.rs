@@ -97,6 +97,13 @@ impl AccessLog {
         grants.flat_map(|grant| self.fetched.leaves_in(grant.clusters))
     }
 
+    /// Returns whether a machine without a checkpoint can verify the log with the current recovery key.
+    pub(crate) fn is_endorsed(&self, fleet: FleetId) -> bool {
+        let recovery_keys = &[SigningPublicKey::from_bytes(self.recovery.signing)];
+        let trust = TrustAnchors { fleet, recovery_keys, checkpoint: None };
+        AccessLogState::default().advance(&self.fetched.entries, &trust).is_ok()
+    }
+
     /// Forgets the log, so that the next entry starts a new one.
     pub(crate) fn reset(&mut self) {
         (self.state, self.fetched) = Default::default();
@@ -115,7 +122,6 @@ pub(crate) struct ReportedRecoveryKeys {
 pub(crate) struct LogVerifier<'a> {
     session: &'a Session,
     fleet: FleetId,
-    path: PathBuf,
     saved: Option<Checkpoint>,
 }
 
@@ -146,7 +152,7 @@ impl Session {
 
     /// Returns the verifier for a log that does not come from the coordinators.
     pub(crate) fn log_verifier(&self, fleet: FleetId) -> Result<LogVerifier<'_>> {
-        LogVerifier::load(self, fleet, self.checkpoint_path()?)
+        LogVerifier::load(self, fleet, &self.checkpoint_path()?)
     }
 
     /// A user who reads from a bucket needs only `personal.key` and `recovery.pub`.
@@ -179,9 +185,9 @@ impl Session {
 }
 
 impl<'a> LogVerifier<'a> {
-    fn load(session: &'a Session, fleet: FleetId, path: PathBuf) -> Result<Self> {
-        let saved = load_checkpoint(&path)?.filter(|checkpoint| checkpoint.fleet == fleet);
-        Ok(Self { session, fleet, path, saved })
+    fn load(session: &'a Session, fleet: FleetId, path: &Path) -> Result<Self> {
+        let saved = load_checkpoint(path)?.filter(|checkpoint| checkpoint.fleet == fleet);
+        Ok(Self { session, fleet, saved })
     }
 
     /// Returns whether this machine has verified any entry of the fleet's log.
@@ -199,11 +205,10 @@ impl<'a> LogVerifier<'a> {
                 "cannot verify grants: the fleet's recovery key is reported as {newest}, which does \
                  not succeed the key that this machine trusts ({pinned})"
             );
-            return Err(Error::new(Code::BadSignature, message).with_remedy(format!(
-                "if the fleet was restored from a snapshot that predates a key rotation, delete {} \
-                 and replace recovery.pub; otherwise do not trust the coordinators",
-                escape::path(&self.path)
-            )));
+            return Err(Error::new(Code::BadSignature, message).with_remedy(
+                "if the fleet was recovered to a state from before a key rotation, have an admin run \
+                 `strongroom fleet recover --finish`; otherwise do not trust the coordinators",
+            ));
         }
         let keys = former.iter().map(|PreviousRecoveryKey { key, .. }| *key);
         let since = keys.skip_while(|key| *key != pinned).filter(|_| pinned != newest);
@@ -284,13 +289,36 @@ impl Client {
         tolerance: Tolerance,
     ) -> Result<AccessLog> {
         let verifier =
-            LogVerifier::load(&self.session, self.fleet(), checkpoint_path(&self.config))?;
+            LogVerifier::load(&self.session, self.fleet(), &checkpoint_path(&self.config))?;
         let fetched = FetchedLog::fetch(self, None, cluster).await?;
         let log = verifier.verify(fetched, &self.reported_recovery_keys().await?, tolerance)?;
         if log.is_strict {
             self.save_checkpoint(&log);
         }
         Ok(log)
+    }
+
+    /// Makes the log that the `retired` key has signed this machine's checkpoint. The caller must have
+    /// that key's shares, because anyone can claim that a key preceded the trusted one.
+    pub(crate) async fn trust_retired_log(
+        &self,
+        retired: &RecoverySecret,
+        newer: &RecoveryPublic,
+    ) -> Result<()> {
+        let fetched = FetchedLog::fetch(self, None, "").await?;
+        let recovery_keys = &[retired.signing_key().public()];
+        let trust = TrustAnchors { fleet: self.fleet(), recovery_keys, checkpoint: None };
+        let state =
+            AccessLogState::default().advance(&fetched.entries, &trust).map_err(log_error)?;
+        self.save_checkpoint(&AccessLog {
+            state,
+            recovery: *newer,
+            fetched,
+            last_epoch: 0,
+            is_strict: true,
+            rollback: None,
+        });
+        Ok(())
     }
 
     /// Signs a change and appends it. `set` is the encoded cluster set of a grant.
@@ -374,8 +402,9 @@ fn log_error(error: AccessError) -> Error {
              otherwise the coordinators have altered the log"
         }
         AccessError::Rollback(_) => {
-            "if the fleet was restored from a snapshot, run `strongroom access init --reset` with \
-             the shares and grant access again; otherwise the coordinators have altered the log"
+            "if the fleet was recovered, run `strongroom fleet recover --finish`, or run `strongroom \
+             access init --reset` with the shares and grant access again; otherwise the coordinators \
+             have altered the log"
         }
         AccessError::NewerVersion => "upgrade strongroom",
         AccessError::Malformed | AccessError::OutOfOrder(_) => "try another coordinator",

@@ -21,6 +21,7 @@ pub struct LoadedRecoveryKey {
 }
 
 /// The origin of a recovery key.
+#[derive(Clone)]
 enum RecoveryKeyOrigin {
     File(PathBuf),
     Shares(ShareSet),
@@ -68,6 +69,14 @@ impl LoadedRecoveryKey {
             format!("{error}: the fingerprint is {found}, expected {expected}"),
         )
         .with_remedy(self.other_key_remedy()))
+    }
+
+    /// Returns a copy, for a workflow that uses the key more than once.
+    #[must_use]
+    pub fn duplicate(&self) -> Self {
+        let secret =
+            RecoverySecret::from_text(&self.secret.to_text()).expect("a key's own text is valid");
+        Self { secret, origin: self.origin.clone() }
     }
 
     pub const fn secret(&self) -> &RecoverySecret {

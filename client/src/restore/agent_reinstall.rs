@@ -9,7 +9,7 @@ use backup::store::BackupSelector;
 use backup::text::escape::plain;
 use bundle::BundleOrigin;
 use proto::v1::ReadPurpose;
-use proto_types::Code;
+use proto_types::{Code, Sequence};
 use serde::Serialize;
 pub use source_kubernetes::restore::write_agent_token;
 use source_kubernetes::restore::{agent_location, agent_release, write_agent_keys};
@@ -197,7 +197,22 @@ impl Client {
         } else {
             BackupSelector::Newest
         };
-        let opened = self.open_backup_for_agent(cluster, selector, key).await?;
+        let opened = match self.open_backup_for_agent(cluster, selector, key).await {
+            // A recovery has lost the newer backups, and the agent that could make another is gone.
+            Err(error)
+                if error.code() == Code::Rollback
+                    && let Some(head) = row
+                        .cluster
+                        .as_ref()
+                        .filter(|it| it.next_sequence > it.head_sequence + 1) =>
+            {
+                self.observer()
+                    .warn(&format!("{}; using the keys of that older backup", error.cli_message()));
+                let selector = BackupSelector::Sequence(Sequence::new(head.head_sequence));
+                self.open_backup_for_agent(cluster, selector, key).await?
+            }
+            opened => opened?,
+        };
         let registered = row.cluster.as_ref().map(|it| &it.signing_key[..]);
         if !row.unapproved && registered != Some(&opened.signer().as_bytes()[..]) {
             let cause = "no backup has its current signing key";
@@ -210,6 +225,26 @@ impl Client {
             written => written.map(|()| true)?,
         };
         Ok(AgentKeysView { release, is_restored })
+    }
+
+    /// Returns the installation of the agent that made the newest complete backup, or `None` if it ran
+    /// on a host.
+    #[proto::boxed]
+    pub async fn previous_agent(
+        &self,
+        cluster: &str,
+        key: &BackupKey,
+    ) -> Result<Option<AgentRelease>> {
+        let mut backups = self.backup_infos(cluster, None).await?.into_iter();
+        let missing = || no_keys(Code::PointNotFound, cluster, "it has no complete backup");
+        let info = backups.find(|it| it.has_complete_source()).ok_or_else(missing)?;
+        let selector = BackupSelector::Sequence(info.sequence);
+        let located = self.locate(cluster, selector, ReadPurpose::Read).await?;
+        let opened = located.open(key, self.session()).await?;
+        match agent_location(&opened) {
+            Some(_) => self.find_agent_release(&opened, key).await.map(Some),
+            None => Ok(None),
+        }
     }
 
     async fn open_backup_for_agent(

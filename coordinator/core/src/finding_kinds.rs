@@ -233,11 +233,23 @@ proto_types::finding_kinds! {
     BUCKET_LOCK_FAILING = "bucket-lock-failing", Warning, ByItself,
         "check the bucket's default retention and the coordinators' permissions; see \
          docs/buckets.md. To retry now, run `strongroom node scrub`";
-    /// The bucket has Object Lock, but its settings or the coordinators' weaken it.
+    /// The bucket has Object Lock, but its settings or the coordinators' weaken it. The subject names
+    /// the weakness, and clearing the finding accepts only that one. If you change the default
+    /// retention from governance to compliance mode, existing versions keep their mode.
     BUCKET_LOCK_WEAK = "bucket-lock-weak", Warning, Either,
         "set bucket.lock_days on every coordinator, and give the bucket a default retention of at \
-         least that many days, in compliance mode and without an event hold. Then run `strongroom \
-         node scrub`. To accept the risk, run `strongroom finding clear`";
+         least that many days, in compliance mode and without an event hold. Convert any versions \
+         in governance mode, as docs/buckets.md describes. Then run `strongroom node scrub`. To \
+         accept the risk, run `strongroom finding clear`";
+    /// A setting of the coordinators has no effect, because the fleet's feature level is too low.
+    SETTING_INACTIVE = "setting-inactive", Warning, ByItself,
+        "upgrade every coordinator, remove upgrade.level_max from its config, and restart it; see \
+         docs/operations/upgrade.md. To stay at this level, remove the setting instead";
+    /// The fleet used a setting before it was recovered, but the new coordinators do not have it.
+    /// Neither the bucket nor a snapshot stores settings.
+    SETTING_LOST = "setting-lost", Warning, Either,
+        "add the setting to the config of every coordinator or to the Helm values, and restart the \
+         coordinators. If you no longer need it, run `strongroom finding clear`";
     /// The object store ignores conditional writes. Backups work, but two recoveries that run at
     /// the same time can both claim the bucket, and then delete each other's backups.
     BUCKET_OVERWRITES = "bucket-overwrites", Warning, Either,
@@ -290,8 +302,8 @@ proto_types::finding_kinds! {
     GRANT_MISMATCH = "grant-mismatch", Warning, ByItself,
         "have a signer run `strongroom access list`, which prints the command that corrects it. Until \
          then, no cluster is added to this grant";
-    /// Clusters match the selector of a grant, but no signer has added them to it. The user's personal
-    /// key does not decrypt their backups.
+    /// A grant lacks a cluster that matches its selector, or the new signing key of one of its
+    /// clusters. The user's personal key does not decrypt that cluster's new backups.
     GRANT_UNSIGNED = "grant-unsigned", Warning, ByItself,
         "have a signer run `strongroom access sync`";
     /// The recovery key was rotated, but the newest coordinator snapshot predates the end of the
@@ -374,3 +386,6 @@ proto_types::finding_kinds! {
         "shrink the state by deleting clusters that you no longer need, and enroll new clusters \
          in a separate fleet";
 }
+
+/// The subject of [`GRANT_UNSIGNED`] while a grant lacks a cluster's new signing key.
+pub const NEW_SIGNING_KEY: &str = "new-signing-key";

@@ -18,6 +18,7 @@ mod catalog;
 pub mod codec;
 mod command;
 pub mod finding_kinds;
+mod guarantees;
 mod handlers;
 mod levels;
 pub mod limits;
@@ -37,6 +38,7 @@ pub use catalog::merge::{BucketInventory, CatalogMerge, RecoveredCluster};
 pub use catalog::{CatalogRecord, RecordExtent, RecordName};
 pub use codec::audit_chain::ChainError;
 pub use command::*;
+pub use guarantees::Guarantee;
 pub use levels::{
     ACCESS_CATALOG_LEVEL, ACCESS_LEVEL, BUCKET_CHECKS_LEVEL, CATALOG_LEVEL, CLUSTER_UIDS_LEVEL,
     DEFAULT_SNAPSHOTS_LEVEL, LOSS_LEVEL, MANAGEMENT_LEVEL, NOTIFICATIONS_LEVEL, OFFBOARDING_LEVEL,

@@ -66,6 +66,11 @@ const FORCED_RECOVERY: Phrases = &[
 
 const SNAPSHOT_RESTORE: Phrases = &[
     (
+        "check `strongroom backup list` and `strongroom policy show`",
+        "run `strongroom fleet recover --finish`. In a script, check `strongroom backup list` and \
+         `strongroom policy show`",
+    ),
+    (
         "what was committed after that moment is not here",
         "changes after that time are missing, and later revocations are undone",
     ),

@@ -1,7 +1,7 @@
 //! Presents a fleet record as a snapshot without backups, so that both are restored in the same way
 //! (decision 0039).
 
-use coordinator_core::{AccessRecordName, FleetRecord};
+use coordinator_core::{AccessRecordName, FleetRecord, RaiseFinding};
 
 use super::{RestorableSnapshot, SnapshotFileMeta, SnapshotRowCounts};
 
@@ -24,6 +24,12 @@ impl RestorableSnapshot {
         };
         found.encode_replacement(state);
         found
+    }
+
+    /// Opens a finding in the state. Returns the new encoded state.
+    pub fn add_finding(&mut self, finding: RaiseFinding) -> Vec<u8> {
+        self.state = self.state.with_finding(finding);
+        self.encode_replacement(&self.state.clone())
     }
 
     /// Adds the readers' keys, which a fleet record lacks. Returns the new encoded state.

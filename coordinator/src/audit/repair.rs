@@ -55,7 +55,7 @@ pub(crate) async fn verify_and_repair(
         whole: BTreeSet::new(),
         since_ms: 0,
         failed_attempts: 0,
-        is_loss_reported: false,
+        reported_segment: None,
     };
     loop {
         if let Err(error) = repairer.round().await {
@@ -84,8 +84,8 @@ struct AuditRepairer<'a> {
     whole: BTreeSet<u64>,
     since_ms: u64,
     failed_attempts: u32,
-    /// Whether the finding for the entries that are missing now has been open.
-    is_loss_reported: bool,
+    /// The missing segment that the finding has reported.
+    reported_segment: Option<u64>,
 }
 
 impl AuditRepairer<'_> {
@@ -191,9 +191,10 @@ impl AuditRepairer<'_> {
             if lacks.is_some() { self.failed_attempts.saturating_add(1) } else { 0 };
         let incomplete = FindingHandle::of_node(&AUDIT_INCOMPLETE, this);
         // If the finding disappears while entries are missing, a user has accepted their loss.
-        let is_open = incomplete.open_finding(state).is_some();
-        self.is_loss_reported = lacks.is_some() && (self.is_loss_reported || is_open);
-        let severity = if self.is_loss_reported { Severity::Warning } else { Severity::Critical };
+        let (open, segment) = (incomplete.open_finding(state), lacks.as_ref().map(|it| it.segment));
+        let is_other = self.reported_segment.zip(segment).is_some_and(|(old, new)| old != new);
+        let is_reported = !is_other && (self.reported_segment.is_some() || open.is_some());
+        let severity = if is_reported { Severity::Warning } else { Severity::Critical };
         let due = match lacks {
             Some(_) if self.failed_attempts < FAILED_ROUNDS_BEFORE_FINDING => return Ok(()),
             lacks => lacks.map(|problem| {
@@ -203,10 +204,13 @@ impl AuditRepairer<'_> {
                 ))
             }),
         };
-        match incomplete.reconcile(state, due) {
-            Some(command) => self.propose(command).await,
-            None => Ok(()),
+        let command =
+            if is_other { due.map(Command::from) } else { incomplete.reconcile(state, due) };
+        if let Some(command) = command {
+            self.propose(command).await?;
         }
+        self.reported_segment = segment;
+        Ok(())
     }
 
     async fn propose(&self, command: Command) -> Result<(), ApiError> {

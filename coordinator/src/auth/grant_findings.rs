@@ -1,11 +1,11 @@
-//! Decides the findings about grants that do not match their user, or lack clusters that their
-//! selectors match. Only a signer can correct either, because coordinators cannot sign.
+//! Decides the findings about grants that do not match their user, or lack a cluster or its new
+//! signing key. Only a signer can correct either, because coordinators cannot sign.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use coordinator_core::finding_kinds::{GRANT_MISMATCH, GRANT_UNSIGNED};
+use coordinator_core::finding_kinds::{GRANT_MISMATCH, GRANT_UNSIGNED, NEW_SIGNING_KEY};
 use coordinator_core::{
-    Cluster, Command, FindingHandle, FindingScope, OFFBOARDING_LEVEL, PrincipalId, State, UserRole,
+    Cluster, Command, FindingHandle, OFFBOARDING_LEVEL, PrincipalId, State, UserRole,
 };
 use proto::label_selector::LabelSelector;
 use proto_types::LogTime;
@@ -56,9 +56,8 @@ fn check_grant<'s>(
     let Some(set) = state.cluster_set(&grant.clusters) else { return Ok(Vec::new()) };
     let limit = state.cluster_limit(user);
     let is_allowed = |cluster: &Cluster| limit.is_none_or(|limit| limit.matches(&cluster.labels));
-    let (signed, unsigned): (Vec<_>, Vec<_>) =
-        state.clusters().partition(|cluster| !set.leaves_of(cluster.id).is_empty());
-    let outside = signed.iter().filter(|it| !is_allowed(it)).map(|it| it.name.as_str());
+    let signed = state.clusters().filter(|cluster| !set.leaves_of(cluster.id).is_empty());
+    let outside = signed.filter(|it| !is_allowed(it)).map(|it| it.name.as_str());
     match first_names(outside).as_str() {
         "" => {}
         names => return problem(&format!("can decrypt clusters outside their limit: {names}")),
@@ -69,7 +68,15 @@ fn check_grant<'s>(
     };
     let selectors: Vec<LabelSelector> = grant.selectors.iter().filter_map(parse).collect();
     let is_wanted = |it: &Cluster| selectors.iter().any(|of| of.matches(|key| it.labels.get(key)));
-    Ok(unsigned.into_iter().filter(|it| is_wanted(it) && is_allowed(it)).collect())
+    let is_unsigned = |cluster: &Cluster| match set.leaves_of(cluster.id) {
+        [] => is_wanted(cluster),
+        // An unapproved key has its own finding, and must not be signed yet.
+        leaves => {
+            leaves.iter().all(|leaf| leaf.signing_key != cluster.signing_key)
+                && state.lineage_of(&cluster.id).is_none_or(|it| it.unapproved.is_none())
+        }
+    };
+    Ok(state.clusters().filter(|it| is_unsigned(it) && is_allowed(it)).collect())
 }
 
 /// Limits how often the grants are checked.
@@ -94,12 +101,17 @@ impl GrantWatch {
             elapsed_ms + (log.grants.len() * state.clusters().count() / PAIRS_PER_MS) as u64;
         let (mut problems, mut users, mut clusters) =
             (BTreeMap::new(), Vec::new(), BTreeSet::new());
+        let mut has_new_key = false;
         for (user, grant) in &log.grants {
             match check_grant(state, (user, grant), now) {
                 Err(problem) => _ = problems.insert(user.as_str(), problem),
                 Ok(unsigned) => {
                     users.extend(unsigned.first().map(|_| user.as_str()));
                     clusters.extend(unsigned.iter().map(|cluster| cluster.name.as_str()));
+                    let set = state.cluster_set(&grant.clusters);
+                    has_new_key |= unsigned
+                        .iter()
+                        .any(|it| set.is_some_and(|set| !set.leaves_of(it.id).is_empty()));
                 }
             }
         }
@@ -115,32 +127,17 @@ impl GrantWatch {
                 );
             }
         }
-        let mut due: BTreeMap<&str, Option<String>> = BTreeMap::new();
-        let open = state.findings_of(FindingScope::Fleet).map(|(key, _)| key);
-        let known =
-            open.chain(state.accepted_findings()).filter(|key| key.kind == GRANT_MISMATCH.name);
-        due.extend(known.map(|key| (key.subject.as_str(), None)));
-        due.extend(
-            problems.into_iter().take(USERS_MAX).map(|(user, problem)| (user, Some(problem))),
-        );
+        let problems = problems.into_iter().take(USERS_MAX).map(|(user, it)| (user.to_owned(), it));
         let unsigned = (!users.is_empty()).then(|| {
             let (users, clusters) = (first_names(users), first_names(clusters));
-            format!("the grants of {users} match clusters that they cannot decrypt yet: {clusters}")
+            let message = format!(
+                "the grants of {users} match clusters that they cannot decrypt yet: {clusters}"
+            );
+            (if has_new_key { NEW_SIGNING_KEY } else { "" }.to_owned(), message)
         });
-        let mismatch = |user| FindingHandle::new(&GRANT_MISMATCH, FindingScope::Fleet, user);
-        let all = due.into_iter().map(|(user, message)| (mismatch(user), message));
-        let reconcile = |(handle, message): (FindingHandle, Option<String>)| match (
-            handle.open_finding(state),
-            message,
-        ) {
-            (Some(open), Some(message)) if open.message != message => {
-                Some(handle.raise(message).into())
-            }
-            (_, message) => handle.reconcile(state, message.map(|it| handle.raise(it))),
-        };
-        all.chain([(FindingHandle::of_fleet(&GRANT_UNSIGNED), unsigned)])
-            .filter_map(reconcile)
-            .collect()
+        let mut commands = FindingHandle::reconcile_all(&GRANT_MISMATCH, state, problems);
+        commands.extend(FindingHandle::reconcile_all(&GRANT_UNSIGNED, state, unsigned));
+        commands
     }
 }
 

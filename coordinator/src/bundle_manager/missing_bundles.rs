@@ -49,7 +49,12 @@ impl MissingBundleMonitor {
             count(backups.len() as u64, "backup"),
             format_backup_list(&backups)
         );
-        if open.is_some_and(|row| row.message == message) {
+        // A new leader does not know the set, and relies on the message.
+        let has_grown = !self.reported.is_empty() && !absent.is_subset(&self.reported);
+        let is_shown = |row: &Finding| {
+            row.message == message && (!has_grown || row.severity == Severity::Critical)
+        };
+        if open.is_some_and(is_shown) {
             self.reported = absent;
             return None;
         }

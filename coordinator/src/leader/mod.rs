@@ -210,6 +210,11 @@ async fn round(
     for command in storage_findings::due_commands(config, &view.state, is_waiting) {
         raft.propose_here(core_request(None, command)).await?;
     }
+    for command in
+        crate::setting_findings::due_commands(config, &view.state, raft.level_is_rising().await)
+    {
+        raft.propose_here(core_request(None, command)).await?;
+    }
     check_clusters(config, raft, silence).await?;
     first_policies
 }

@@ -4,9 +4,7 @@ use std::time::Duration;
 
 use coordinator_config::notifications::{HEARTBEAT_NAME, HeartbeatConfig, ReceiverConfig};
 use coordinator_core::finding_kinds::NOTIFICATION_FAILING;
-use coordinator_core::{
-    Command, FindingHandle, FindingScope, NOTIFICATIONS_LEVEL, ReceiverProgress, RecordDelivery,
-};
+use coordinator_core::{Command, FindingHandle, FindingScope, ReceiverProgress, RecordDelivery};
 use proto::ApiError;
 
 use super::Notifier;
@@ -71,14 +69,7 @@ impl ReceiverDelivery<'_> {
     async fn step(&mut self) -> Result<(), ApiError> {
         let (notifier, receiver) = (self.notifier, self.receiver);
         let (state, now) = (notifier.raft.local().state, notifier.env.clock.elapsed_millis());
-        if state.level() < NOTIFICATIONS_LEVEL {
-            let reason = format!(
-                "notifications need feature level {NOTIFICATIONS_LEVEL}; upgrade all coordinators, \
-                 and remove upgrade.level_max"
-            );
-            self.health.failed(now, reason);
-            return Ok(());
-        }
+
         let queue = state.notifications();
         let Some(progress) = queue.progress(&receiver.name) else { return Ok(()) };
         if !batch::has_news(receiver, queue, progress.delivered) {

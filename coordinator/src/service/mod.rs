@@ -448,6 +448,7 @@ impl ServiceContext {
             let level = FeatureLevelRange::from_reported(status.level_min, status.level_max).max;
             v1::NodeStatus {
                 level_max: if reachable { u32::from(level.get()) } else { 0 },
+                level_pinned: status.level_pinned,
                 clock_offset_ms: clock.map(|clock| clock.saturating_sub(elapsed)),
                 log_sync_median_micros: status.log_sync_median_micros,
                 log_sync_p99_micros: status.log_sync_p99_micros,

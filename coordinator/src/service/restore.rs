@@ -26,6 +26,7 @@ use super::request::convert;
 use crate::bundle_manager::{BundleManager, IncomingBundle};
 use crate::errors::lease_gone;
 use crate::raft::core_request;
+use crate::setting_findings;
 use crate::state::generation;
 use crate::streams::ReceiverStreamOf;
 
@@ -320,6 +321,7 @@ impl RestoreService {
         let message = request.into_inner();
         let restore = convert::lease_id(&message.restore_id, "restore_id")?;
         let command = self.finish_command(restore, message.keep_in_bucket).await?;
+        self.report_lost_settings(restore).await?;
         match self.0.write(message.write_id.as_ref(), command).await? {
             Outcome::Restored { generation } => {
                 self.warn_if_unfenced(generation).await;
@@ -327,6 +329,17 @@ impl RestoreService {
             }
             outcome => Err(super::unexpected(&outcome)),
         }
+    }
+
+    /// Compares the config with the received state, whose evidence of its settings the restore drops.
+    async fn report_lost_settings(&self, restore: LeaseId) -> Result<(), ApiError> {
+        let state = self.0.view(false).await?.state;
+        let lost = self.0.env.blocking("check-restore", move || state.received_for(restore)).await;
+        let Ok(Some(lost)) = lost else { return Ok(()) };
+        for command in setting_findings::lost_settings(&self.0.config, &lost) {
+            self.0.propose_checked(core_request(None, command)).await?;
+        }
+        Ok(())
     }
 
     /// Warns if the restored fleet uses a bucket that it has not claimed.

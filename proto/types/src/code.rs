@@ -186,8 +186,9 @@ codes! {
          NAME`";
     /// An older backup or state was returned as the newest.
     Rollback = "ROLLBACK", retry false, exit 6,
-        "do not trust the response: a coordinator may be serving old data; try the other \
-         coordinators, or restore a specific backup by its ID";
+        "if you recovered the fleet to an earlier state, take a new backup, or restore a specific \
+         backup by its ID. Otherwise, do not trust the response: a coordinator may be serving old \
+         data; try the other coordinators";
     /// The restored data differs from the backup.
     NotEqual = "NOT_EQUAL", retry false, exit 6,
         "check whether another process is writing to the listed items, then run the restore again";

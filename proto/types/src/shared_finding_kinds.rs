@@ -1,6 +1,14 @@
 //! Finding kinds that both agents and coordinators raise.
 
 crate::finding_kinds! {
+    /// The fleet was recovered to a state from before a rotation of its recovery key, so the retired
+    /// key is current again. Its shares may be lost, or in the wrong hands. Agents that know the
+    /// newer key make no backups.
+    RECOVERY_KEY_RETIRED = "recovery-key-retired", Critical, Either,
+        "repeat the rotation with `strongroom fleet recover --finish --recovery-pub FILE --shares`. \
+         Pass the newer key's recovery.pub, and the retired key's shares. If you did not recover \
+         the fleet, check the agent's recovery.pub, or suspect the coordinators. If the newer \
+         key's shares are lost, see docs/operations/finish.md, and run `strongroom finding clear`";
     /// An agent no longer had the keys of its earlier backups, so it created new keys and took a
     /// full backup. To decrypt the earlier backups, you need the recovery key or the old cluster
     /// key. The last backup before the key was lost is held (protected from pruning) until you clear

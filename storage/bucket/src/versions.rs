@@ -141,7 +141,10 @@ impl Bucket {
             if !page.is_truncated {
                 return Ok(versions);
             }
-            let next = match decode(page.next_key_marker.unwrap_or_default()) {
+            // Ceph 16 encodes the keys, but not this marker.
+            let marker = page.next_key_marker.unwrap_or_default();
+            let decoded = Some(decode(marker.clone())).filter(|it| it.starts_with(&prefix));
+            let next = match decoded.unwrap_or(marker) {
                 // `0` is the character after `/`.
                 key if key.starts_with(&probes) => (format!("{prefix}{PROBES}0"), String::new()),
                 key => (key, page.next_version_id_marker.unwrap_or_default()),
@@ -169,18 +172,19 @@ impl Bucket {
         }))
     }
 
-    /// Locks a version until at least `until_ms`. A longer lock of either mode is left as it is. Use
-    /// [`BucketError::is_not_found`] to detect a version that is gone.
+    /// Locks a version until at least `until_ms`, and returns whether it is in compliance mode. It
+    /// keeps its own mode if the store refuses the requested one, and a longer lock is left as it is.
+    /// Use [`BucketError::is_not_found`] to detect a version that is gone.
     pub fn extend_lock(
         &self,
         version: &StoredVersion,
         until_ms: u64,
         is_compliance: bool,
-    ) -> Result<(), BucketError> {
+    ) -> Result<bool, BucketError> {
         let (path, query) =
             (self.path(&version.name), [("retention", ""), ("versionId", &version.id)]);
-        let mode = if is_compliance { "COMPLIANCE" } else { "GOVERNANCE" };
-        let put = || {
+        let put = |is_compliance: bool| {
+            let mode = if is_compliance { "COMPLIANCE" } else { "GOVERNANCE" };
             let until = Timestamp::from_second(until_ms.div_ceil(1000).try_into()?)?;
             let body = format!(
                 "<Retention xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\"><Mode>{mode}</Mode>\
@@ -188,7 +192,7 @@ impl Bucket {
             );
             self.s3_request(&path, &query, Some(body))
         };
-        let Err(error) = put() else { return Ok(()) };
+        let Err(mut error) = put(is_compliance) else { return Ok(is_compliance) };
         if has_code(&error, &["NoSuchVersion", "NoSuchKey"]) {
             let gone =
                 BucketErrorCause::Own(Code::BundleNotFound, "the version is gone".to_owned());
@@ -203,8 +207,14 @@ impl Bucket {
                 lock => lock.unwrap_or_default(),
             };
             let until = xml_element(&lock, "RetainUntilDate").and_then(|it| parse_millis(it).ok());
+            let own_mode =
+                xml_element(&lock, "Mode").map_or(is_compliance, |it| it == "COMPLIANCE");
             if until >= Some(until_ms) {
-                return Ok(());
+                return Ok(own_mode);
+            }
+            if own_mode != is_compliance {
+                let Err(again) = put(own_mode) else { return Ok(own_mode) };
+                error = again;
             }
         }
         Err(self.failed(BucketOperation::Lock, &version.name, error))

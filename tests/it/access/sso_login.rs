@@ -311,4 +311,14 @@ async fn sso_login_works_with_thin_tokens_and_a_failing_gateway() {
 
     let refused = sso.log_in(&sso.machine("eve"), "eve", &[&sso.profile]).await.output;
     refused.assert_refused("no group", Code::SsoLoginRefused, &["the provider sent \"sales\""]);
+
+    sso.provider
+        .control("tamper", json!({"claims": {"groups": null}, "userInfoFails": true}))
+        .await;
+    let refused = sso.log_in(&sso.machine("ann"), "ann", &[&sso.profile]).await.output;
+    refused.assert_refused(
+        "no groups",
+        Code::SsoLoginRefused,
+        &["UserInfo endpoint did not supply"],
+    );
 }

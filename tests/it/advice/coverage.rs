@@ -8,7 +8,11 @@ use tests::Cli;
 use super::{findings, kubernetes_cases};
 
 /// The findings whose commands no scenario follows, each with the cause.
-const EXCEPTIONS: [(&str, &str); 9] = [
+const EXCEPTIONS: [(&str, &str); 10] = [
+    (
+        "recovery-key-retired",
+        "a person must supply the newer key; the runbook's test runs the command",
+    ),
     ("bundles-absent", "a person must find an export, or the bucket's earlier versions"),
     ("bucket-occupied", "a person must choose a directory; the runbook's test runs the command"),
     ("cluster-mass-deletion", "only agents of older releases cause it"),

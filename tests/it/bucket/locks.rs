@@ -86,3 +86,48 @@ async fn bucket_of_minio_keeps_needed_objects_locked() {
     let status = Cli::finish(cli.table_command(&["status"])).await.stdout;
     assert!(status.contains("locked until") && !status.contains("bucket-lock"), "{status}");
 }
+
+#[tests::second_tier(flavor = "multi_thread", worker_threads = 1)]
+async fn bucket_of_minio_reports_each_new_lock_weakness() {
+    let directory = tempfile::tempdir().unwrap();
+    let s3 = match S3::minio(directory.path()) {
+        Ok(s3) => s3,
+        Err(reason) => return skip("bucket_of_minio_reports_each_new_lock_weakness", &reason),
+    };
+    let set_default =
+        |mode, days| s3.minio_client(&["retention", "set", "--default", mode, days, "store/vault"]);
+    set_default("governance", "30d");
+    s3.allow(&documented_policy(2));
+    let fleet = fleet_with_more(&s3, "lock_days = 30\n").await;
+    let cli = fleet.admin_cli();
+    cli.json(&["fleet", "bundles", "--to", "bucket"]).await;
+    wait_for_bundle_status(&fleet, "settled", |it| is_settled(it, "bucket")).await;
+    let mut harbour = RawCluster::register(&fleet, "harbour").await;
+    harbour.backup(&fleet.address(1), &[TestFileContent::file("a", b"old")]).await;
+    let expect = async |subjects: &[&str]| {
+        cli.json(&["node", "scrub"]).await;
+        until_true(&format!("the weaknesses are {subjects:?}"), async || {
+            let findings = cli.json(&["finding", "list"]).await;
+            let findings = findings.as_array().unwrap().iter();
+            let locks =
+                findings.filter(|it| it["kind"].as_str().unwrap().starts_with("bucket-lock"));
+            locks.map(|it| it["subject"].as_str().unwrap_or_default()).eq(subjects.iter().copied())
+        })
+        .await;
+    };
+    expect(&["governance-mode"]).await;
+    cli.json(&["finding", "clear", "--kind", "bucket-lock-weak"]).await;
+    set_default("governance", "2d");
+    expect(&["retention-2d"]).await;
+
+    // The existing versions are extended in their own mode.
+    set_default("compliance", "60d");
+    expect(&["governance-versions"]).await;
+    let page = include_str!("../../../docs/buckets.md");
+    let convert =
+        page.lines().find_map(|it| it.strip_prefix("mc retention set --recursive")).unwrap();
+    let convert = format!("retention set --recursive{convert}")
+        .replace("ALIAS/BUCKET/PREFIX", "store/vault/bundles");
+    s3.minio_client(&Vec::from_iter(convert.split(' ')));
+    expect(&[]).await;
+}

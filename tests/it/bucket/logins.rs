@@ -131,6 +131,9 @@ async fn cloud_logins_are_used_and_renewed() {
     let impersonated = r#"{"type": "impersonated_service_account"}"#;
     laptop.write(".config/gcloud/application_default_credentials.json", impersonated);
     assert!(laptop.read("gs://b/p", &[]).await[0].starts_with("Bearer application-default"));
+    laptop.write("federation.json", r#"{"type": "external_account"}"#);
+    let file = [("GOOGLE_APPLICATION_CREDENTIALS", "federation.json")];
+    assert!(laptop.read("gs://b/p", &file).await[0].starts_with("Bearer application-default"));
 
     laptop.write(".azure/azureProfile.json", r#"{"subscriptions": [{"user": {}}]}"#);
     let token = json!({"accessToken": "az", "tokenType": "Bearer", "expiresOn": "2099-01-01 00:00:00.000000"});
@@ -138,6 +141,15 @@ async fn cloud_logins_are_used_and_renewed() {
     let account = [("AZURE_STORAGE_ACCOUNT", "home"), ("AZURE_STORAGE_KEY", "a2V5")];
     assert_eq!(laptop.read("az://b/p", &account[..1]).await[0], "Bearer az");
     assert!(laptop.read("az://b/p", &account).await[0].starts_with("SharedKey home:"));
+    let tenant = [account[0], ("AZURE_TENANT_ID", "corp")];
+    assert_eq!(laptop.read("az://b/p", &tenant).await[0], "Bearer az");
+
+    // AWS CloudShell sets these variables.
+    laptop.write(".aws/config", AWS_PROFILE);
+    let url = laptop.url();
+    let shell =
+        [("AWS_CONTAINER_CREDENTIALS_FULL_URI", &*url), ("AWS_CONTAINER_AUTHORIZATION_TOKEN", "t")];
+    assert!(laptop.read("s3://b/p", &shell).await[0].contains("=2099/"));
 }
 
 #[tests::second_tier]

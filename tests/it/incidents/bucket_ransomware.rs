@@ -25,7 +25,8 @@ async fn incident_ransomware_in_the_bucket() {
     let page = workspace().join("docs/operations").join("bucket-damaged.md");
     let page = blocks(&std::fs::read_to_string(page).expect("the runbook"));
     let page: Vec<String> = page.iter().map(|block| block.text.trim().to_owned()).collect();
-    let [list, restore, recover, recover_with_helm] = &page[..] else { panic!("{page:?}") };
+    let [restore, recover, recover_with_helm, finish] = &page[..] else { panic!("{page:?}") };
+    let list = r#"strongroom backup list --from "$BUCKET_URL" --bucket-at "$TIME""#;
 
     let settings = directory.path().join("bucket.toml");
     std::fs::write(&settings, format!("[bucket]\nlock_days = 1\n{}", s3.config("url", "old")))
@@ -131,5 +132,11 @@ async fn incident_ransomware_in_the_bucket() {
     site.start_agent().await;
     let newest = site.back_up().await;
     site.run(&format!("strongroom backup verify harbour@{newest} --from $NEW_URL")).await;
+    let shown =
+        site.run(&format!("NO_COLOR=1 script -qec '{finish}' /dev/null < <(yes | head -5)")).await;
+    assert!(
+        shown.contains("decrypted  harbour@") && shown.contains("your personal key"),
+        "{shown}"
+    );
     assert_eq!(versions(), damaged);
 }

@@ -54,12 +54,11 @@ async fn operations_cluster_lost_runbook_works() {
         ("SHARE_2", shares[1].as_str()),
         ("SHARE_3", shares[2].as_str()),
     ];
-    // `tests/pods` runs the remaining blocks, which also recover the coordinators.
-    let mut page = Runbook::open(&fleet, "cluster-lost.md", &fleet.addresses()).split(2);
+    // `tests/pods` runs the remaining blocks, which need a running agent.
+    let mut page = Runbook::open(&fleet, "cluster-lost.md", &fleet.addresses()).split(1);
     let restored = page.run(&variables).await;
     assert!(restored.contains("all equal"), "{restored}");
     assert!(!restored.contains("helm "), "the agent runs on a host: {restored}");
-    page.run(&variables).await;
     page.finish();
 
     assert_eq!(new.get(&format!("{shop}/secrets/db")).await["data"], secret["data"]);

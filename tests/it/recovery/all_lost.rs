@@ -160,19 +160,21 @@ async fn operations_all_lost_runbook_works() {
         .expect("the token is the longest word")
         .to_owned();
     page.run_in(&hosts[1], &[("TOKEN", &token), ("ADDRESS", &addresses[1])]).await;
-    page.run_in(&hosts[0], &new).await;
-    let seen = page.run_in(&hosts[0], &[]).await;
-    for part in ["coordinator-b", "harbour", "restored"] {
+    let user_dir = Runbook::coordinator_of(&hosts[0]).join("operator");
+    until_true("the new coordinator answers", async || {
+        let nodes = Cli::with_user_dir(&user_dir).json(&["node", "list"]).await["nodes"].take();
+        nodes.as_array().expect("nodes").iter().filter(|it| it["reachable"] == true).count() == 2
+    })
+    .await;
+    assert_eq!(agent.backup().await, 1_000_001);
+    let seen = page.run_in(&hosts[0], &variables).await;
+    for part in ["promoting coordinator-b", "decrypted  harbour@", "only 2 voting"] {
         assert!(seen.contains(part), "{part} in {seen}");
     }
-    let access = page.run_in(&hosts[0], &[]).await;
-    assert!(access.contains("admin") && access.contains("harbour"), "{access}");
     page.finish();
 
     let first_new = agent.backup().await;
-    assert!(first_new > 1_000_000 && first_new % 1_000_000 == 1, "{first_new}");
     let out = fleet.directory().join("restored");
-    let user_dir = Runbook::coordinator_of(&hosts[0]).join("operator");
     let arguments = [
         "--operator-dir",
         text(&user_dir),

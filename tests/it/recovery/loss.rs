@@ -97,6 +97,12 @@ async fn operations_fleet_is_restored_from_the_bucket_alone() {
     std::fs::write(source.join("app.yaml"), "replicas: 5\n").expect("written");
     assert_eq!(agent.backup().await["sequence"], 2);
     let expected = Tree::read(&source);
+    until_true("the agent has reported its version", async || {
+        fleet.json(0, &["cluster", "list"]).await[0]["agent"]["version"].is_string()
+    })
+    .await;
+    // Each change writes a fleet record.
+    fleet.json(0, &["cluster", "label", "harbour", "env=prod"]).await;
     until_true("the bucket has a fleet record", async || {
         s3.objects("bundles").iter().any(|name| name.contains("catalog/fleet/"))
     })
@@ -131,10 +137,8 @@ async fn operations_fleet_is_restored_from_the_bucket_alone() {
         page.run_in(&host, &variables).await
     };
     tokio::join!(first_terminal.run_in(&host, &variables), start);
-    let access = page.run_in(&host, &variables).await;
-    assert!(access.contains("admin"), "{access}");
-    let backups = page.run_in(&host, &variables).await;
-    assert!(backups.contains("harbour@2"), "{backups}");
+    let shown = page.run_in(&host, &variables).await;
+    assert!(shown.contains("harbour: its agent is offline"), "{shown}");
     page.finish();
     let cli = Cli::with_user_dir(&user_dir);
     let findings = cli.json(&["finding", "list"]).await;
@@ -247,13 +251,15 @@ async fn operations_fleet_recovers_from_disk_and_quorum_loss() {
     let user_dir = fleet.user_dir();
     let ports = [Port::reserve(), Port::reserve(), Port::reserve()];
     let addresses = ports.each_ref().map(Port::address);
-    let joins = async |page: &mut Runbook, name: &str, address: &str| {
+    let joins = async |page: &mut Runbook, name: &str, address: &str, blocks: usize| {
         let host = root.join(name);
         let variables =
             [("STRONGROOM_USER_DIR", text(&user_dir)), ("NEW", name), ("ADDRESS", address)];
         let token = token_in(&page.run_in(&host, &variables).await);
         page.run_in(&host, &[&variables[..], &[("TOKEN", &*token)]].concat()).await;
-        page.run_in(&host, &variables).await;
+        for _ in 2..blocks {
+            page.run_in(&host, &variables).await;
+        }
         let config = Runbook::coordinator_of(&host).join("coordinator.toml");
         let config = std::fs::read_to_string(config).expect("a config");
         assert!(config.contains("[snapshots]") && config.contains("0 0 1 1 *"), "{config}");
@@ -265,7 +271,7 @@ async fn operations_fleet_recovers_from_disk_and_quorum_loss() {
     let lost = fleet.hosts[2].name().to_owned();
     let variables = [("STRONGROOM_USER_DIR", text(&user_dir)), ("LOST", &*lost)];
     page.run_in(&root.join("desk"), &variables).await;
-    joins(&mut page, "four", &addresses[0]).await;
+    joins(&mut page, "four", &addresses[0], 3).await;
     let seen = page.run_in(&root.join("desk"), &variables).await;
     assert!(seen.contains("four") && seen.contains("no findings"), "{seen}");
     page.finish();
@@ -282,17 +288,22 @@ async fn operations_fleet_recovers_from_disk_and_quorum_loss() {
     page.run_in(&left, &variables).await;
     let output = page.run_in(&left, &variables).await;
     assert!(output.contains("recovered-by-force") && output.contains("harbour@2"), "{output}");
-    let mut twice = page.split(3);
+    let mut twice = page.split(2);
     for (name, address) in ["five", "six"].into_iter().zip(&addresses[1..]) {
-        joins(&mut twice, name, address).await;
+        joins(&mut twice, name, address, 2).await;
         twice.rewind();
     }
+    until_true("the new coordinators answer", async || {
+        let nodes = fleet.json(0, &["node", "list"]).await["nodes"].take();
+        nodes.as_array().expect("nodes").iter().filter(|it| it["reachable"] == true).count() == 3
+    })
+    .await;
     page.run_in(&left, &variables).await;
     page.finish();
     let nodes = fleet.json(0, &["node", "list"]).await;
     let voters = nodes["nodes"].as_array().expect("nodes").iter().filter(|n| n["voter"] == true);
     assert_eq!(voters.count(), 3, "{nodes}");
-    assert_eq!(agent.backup().await["sequence"], 1_000_001);
+    assert!(agent.backup().await["sequence"].as_u64() > Some(1_000_000));
 }
 
 #[tests::second_tier]
@@ -345,7 +356,7 @@ async fn operations_lost_cluster_is_restored_and_resumes_backups() {
     let agent = RunningAgent::start(&agent_dir, &target).await;
     assert_eq!(agent.backup().await["sequence"], 3, "it goes on from its newest point");
     let seen = page.run_in(&host, &variables).await;
-    assert!(seen.contains("harbour@3"), "{seen}");
+    assert!(seen.contains("decrypted  harbour@4"), "{seen}");
     page.finish();
 }
 

@@ -19,6 +19,7 @@ fn operations_every_runbook_has_a_test() {
         "access/renewal.rs",
         "kubernetes/lost_cluster.rs",
         "recovery/loss.rs",
+        "recovery/fleet_recover/finish.rs",
         "incidents/bucket_ransomware.rs",
         "consul/lost.rs",
         "neuvector/lost.rs",

@@ -5,6 +5,7 @@
 //   /test/rotate   {}               replaces the signing key
 //   /test/tamper   {claims, replay} changes claims of the next ID token, or replaces it with the previous one
 //                  {failures}       answers this many token requests with HTTP 502
+//                  {userInfoFails}  answers UserInfo requests with HTTP 502
 //   /test/browse   {url, user}      signs in at `url` as a browser would, and returns the last page
 //   /test/webhook  any              records a notification, and returns all recorded ones
 //
@@ -61,7 +62,7 @@ function createProvider() {
     if (!body?.id_token) return;
     if (tampering.claims) body.id_token = withClaims(body.id_token, tampering.claims, privateKey);
     if (tampering.replay) body.id_token = previousToken;
-    [previousToken, tampering] = [body.id_token, {}];
+    [previousToken, tampering] = [body.id_token, { userInfoFails: tampering.userInfoFails }];
   });
   return created;
 }
@@ -115,6 +116,7 @@ const controls = {
     const control = controls[request.url];
     if (control) response.end(JSON.stringify((await control(await json(request))) ?? {}));
     else if (request.url === '/token' && tampering.failures-- > 0) response.writeHead(502).end('Bad Gateway');
+    else if (request.url === '/me' && tampering.userInfoFails) response.writeHead(502).end('Bad Gateway');
     else if (request.url.startsWith('/interaction/')) await interact(request, response);
     else await provider.callback()(request, response);
   } catch (error) {

@@ -1,5 +1,6 @@
 //! Runs the `strongroom` CLI as a subprocess, or in the simulation, and parses its output.
 
+pub mod dialog;
 pub mod machines;
 pub mod runbook;
 pub mod terminal;

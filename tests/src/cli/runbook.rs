@@ -10,6 +10,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::cli::dialog::Dialog;
 use crate::cli::{Cli, clear_inherited_env};
 use crate::fleet::{Fleet, Node};
 use crate::host::binary::{strongroom, workspace, write_program};
@@ -209,7 +210,10 @@ impl Runbook {
             command.env("NODE", format!("coordinator-{}", node.id));
         }
         command.envs(variables.iter().copied());
-        let done = Cli::finish(command).await;
+        let done = match block.text.contains("recover --finish") {
+            true => Dialog::start(&command).agree().await,
+            false => Cli::finish(command).await,
+        };
         assert!(
             done.exit == 0,
             "{}:{}: exit {}\n{}\n--- printed:\n{}{}",

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 
 use backup::encrypt::EncryptError;
 use backup::opened::check_head;
+use backup::source::findings::{raise, send_batch};
 use backup::store::{BackupInfo, RecencyClaim};
 use bundle::RecoveryPublic;
 use bytes::Bytes;
@@ -12,6 +13,7 @@ use proto::fleet_client::FleetClient;
 use proto::v1::backup_client::BackupClient;
 use proto::v1::catalog_client::CatalogClient;
 use proto::{ApiError, v1};
+use proto_types::shared_finding_kinds::RECOVERY_KEY_RETIRED;
 use proto_types::{
     BundleFormat, ClusterId, Code, Epoch, FleetId, Level, Sequence, SigningPublicKey,
 };
@@ -121,7 +123,23 @@ impl Engine {
             }
             asked => asked?,
         };
-        let session = self.check_session(&response)?;
+        let session = match self.check_session(&response) {
+            Err(error @ BackupError::OtherRecoveryKey { pinned, found }) => {
+                // With its previous epoch, the agent would conclude that another one has replaced it.
+                self.status.epoch = if self.status.epoch == 0 { 0 } else { response.epoch };
+                let message = format!(
+                    "the agent makes no backups, because it trusts the recovery key {pinned}, and the \
+                     coordinators have the key {found}"
+                );
+                let raised = vec![raise(&RECOVERY_KEY_RETIRED, found.short(), message)];
+                let sent = send_batch(&self.client, Epoch::new(response.epoch), raised, Vec::new());
+                if let Err(error) = sent.await {
+                    tracing::warn!(%error, "cannot report findings");
+                }
+                return Err(error);
+            }
+            session => session?,
+        };
         let known =
             self.ack_journal.newest_acknowledged(session.cluster).map(|it| it.sequence.get());
         // An agent that stops during a commit has not recorded that backup.

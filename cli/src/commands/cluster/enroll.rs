@@ -262,7 +262,7 @@ fn lost_keys_hint(token: &TokenView) -> String {
 }
 
 /// Explains how to use an agent's token with Helm and on a host.
-pub(super) fn install_instructions(token: &TokenView, again: bool) -> String {
+pub(crate) fn install_instructions(token: &TokenView, again: bool) -> String {
     // When a cluster enrolls again, its Helm release may or may not exist.
     let verb = if again { "upgrade --install --reuse-values" } else { "install" };
     let name = if token.cluster.is_empty() { " --set cluster=NAME" } else { "" };

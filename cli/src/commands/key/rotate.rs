@@ -102,7 +102,7 @@ fn prove_shares(
         "{} opened on this machine; send the other holders their new files, and have them answer with those",
         count(local.len() as u64, "share")
     ));
-    let verified = share_entry::read_shares(local, None).and_then(|shares| {
+    let verified = share_entry::read_shares(local, None, Some(key)).and_then(|shares| {
         LoadedRecoveryKey::from_shares(&shares)?.check(key, "this rotation")?;
         let opened: Vec<String> = shares.iter().map(|it| it.share.index().to_string()).collect();
         context

@@ -56,7 +56,7 @@ fn describe(view: &FleetKeyStatusView) -> String {
     }
     if !view.former.is_empty() {
         text.push_str(
-            "             earlier snapshots and exports still need the previous shares\n",
+            "             earlier snapshots, exports and bucket states (--bucket-at) still need the previous shares\n",
         );
     }
     for pending in &view.owed {

@@ -57,6 +57,8 @@ impl<'a> AuditRecovery<'a> {
     /// Returns the newest authentic log, or an empty one. The fleet had at least `expected` entries.
     pub(crate) async fn newest_log(&self, expected: u64) -> AuditLog {
         let observer = self.session.observer();
+        let expected =
+            self.names.first().map_or(expected, |newest| newest.end.number.max(expected));
         for name in self.names.iter().filter(|name| name.kind == AuditObjectKind::Tail) {
             match self.read(name).await.and_then(|bytes| Ok(name.open_tail(&bytes, &self.state)?)) {
                 Ok(log) => {
@@ -66,8 +68,9 @@ impl<'a> AuditRecovery<'a> {
                         .note(&format!("the audit log continues from entry {last}, saved {time}"));
                     if last < expected {
                         observer.warn(&format!(
-                            "audit entries {} to {expected} are lost: the newest intact copy in the \
-                             bucket was saved {time}",
+                            "audit entries {} to {expected} are lost, and any later ones that had not \
+                             reached the bucket. They follow the newest intact copy in the recovered \
+                             state, which was saved {time}",
                             last + 1
                         ));
                     }

@@ -23,6 +23,7 @@ use serde::Serialize;
 
 use self::split::{NewShares, ShareHolders, SplitOptions, split_key_for};
 use crate::backup::lease_backup;
+use crate::connection::user_files::RECOVERY_PUB;
 use crate::datetime::format_millis;
 use crate::keyring::recovery::LoadedRecoveryKey;
 use crate::keyring::recovery_chain::{former_of, recovery_of};
@@ -382,17 +383,7 @@ impl Client {
         check(&share_files, public.fingerprint())?;
 
         let access_log = self.access_log_if_any().await;
-        let signature = recovery.secret().sign_successor(self.fleet(), &public);
-        let request = v1::RotateRecoveryRequest {
-            write_id: Some(self.next_write_id()),
-            hpke: Bytes::copy_from_slice(&public.hpke),
-            signing: Bytes::copy_from_slice(&public.signing),
-            signature: Bytes::copy_from_slice(&signature),
-            sealed_root_key,
-        };
-        let rotated =
-            rpc!(self, "rotating the recovery key", KeysClient::rotate_recovery, request).await;
-        if let Err(error) = rotated {
+        if let Err(error) = self.send_rotation(recovery, &public, sealed_root_key).await {
             // After a definite rejection, the new key is useless and its files are removed. After any
             // other error, the rotation may have succeeded.
             if !error.code().is_retryable() && error.code() != Code::Internal {
@@ -421,6 +412,59 @@ impl Client {
             total: set.total(),
             owed: pending,
         })
+    }
+
+    async fn send_rotation(
+        &self,
+        recovery: &LoadedRecoveryKey,
+        public: &RecoveryPublic,
+        sealed_root_key: Bytes,
+    ) -> Result<()> {
+        let signature = recovery.secret().sign_successor(self.fleet(), public);
+        let request = v1::RotateRecoveryRequest {
+            write_id: Some(self.next_write_id()),
+            hpke: Bytes::copy_from_slice(&public.hpke),
+            signing: Bytes::copy_from_slice(&public.signing),
+            signature: Bytes::copy_from_slice(&signature),
+            sealed_root_key,
+        };
+        rpc!(self, "rotating the recovery key", KeysClient::rotate_recovery, request)
+            .await
+            .map(drop)
+    }
+
+    /// Repeats a rotation that a recovery has undone, and saves the `newer` key as this machine's
+    /// `recovery.pub`. The access log then needs the newer key's signature.
+    #[proto::boxed]
+    pub async fn repeat_key_rotation(
+        &self,
+        retired: &LoadedRecoveryKey,
+        newer: &RecoveryPublic,
+    ) -> Result<()> {
+        let known = self.key_status(false).await?;
+        retired.check(recovery_of(&known)?.fingerprint(), "the recovered fleet")?;
+        let root = reencrypt_root(&known, self.fleet(), retired, newer, &*self.env().random)?;
+        self.send_rotation(retired, newer, root).await?;
+        self.warn_if_unrecorded().await;
+        if self.session().enrolled_recovery_key().ok() != Some(*newer) {
+            let path = self.session().user_dir()?.join(RECOVERY_PUB);
+            backup::files::replace(&path, newer.to_text().as_bytes())?;
+        }
+        self.trust_retired_log(retired.secret(), newer).await?;
+        // Any agent may be lost, and only the retired key can re-encrypt its keys.
+        let owed = self.key_status(false).await?.owed.into_iter();
+        let clusters = Vec::from_iter(owed.filter_map(|it| Some(it.cluster?.name)));
+        self.finish_recovery_rotation(&clusters, retired).await.map(drop)
+    }
+
+    /// Returns the recovery key that this machine trusts, if the fleet's is neither that key nor a
+    /// successor.
+    #[proto::boxed]
+    pub async fn newer_recovery_key(&self) -> Result<Option<RecoveryPublic>> {
+        let known = self.key_status(false).await?;
+        let former = known.former.iter().map(former_of).collect::<Result<Vec<_>>>()?;
+        let (trusted, current) = (self.session().pinned_recovery_key().ok(), recovery_of(&known)?);
+        Ok(trusted.filter(|key| !key.leads_to(self.fleet(), &former, &current)))
     }
 
     /// Re-encrypts the remaining key bundles of clusters without an agent, using a previous

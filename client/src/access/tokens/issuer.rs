@@ -188,6 +188,9 @@ impl EnrollTokenIssuer {
             // The secret is discarded, so nobody can use the token that the coordinator stored.
             return Err(outdated_coordinator_error("create a token with automatic approval"));
         }
+        if wanted.again && kind == TokenKind::Operator && wanted.role != "admin" {
+            self.client.warn_of_open_tokens(&wanted.operator).await;
+        }
         let text = token.to_text().to_string();
         let directory = TokenView::DIR_ARGUMENT;
         let command = match kind {

@@ -377,11 +377,29 @@ impl LocatedBackup {
             Ok(mut opened) => {
                 if let Some(signer) = grant.and_then(|grant| grant.certified) {
                     opened.confirm_signer(signer);
+                    // The grant certifies the name, which a later cluster may reuse.
+                    opened.record_in(heads, "");
                 }
                 return Ok(opened);
             }
             Err(error) => error,
         };
+        if error.is_other_signer() && self.repository.is_some() {
+            let info = self.store.backup();
+            let is_pinned = heads.cluster(info.cluster).is_some_and(|it| it.signing_key.is_some());
+            let name = crate::shell::quoted(&plain(&info.cluster_name));
+            let steps = [
+                is_pinned.then(|| format!("run `strongroom cluster pin {name}`")),
+                grant.as_ref().map(|_| "have a signer run `strongroom access sync`".to_owned()),
+            ];
+            let steps = Vec::from_iter(steps.into_iter().flatten()).join(", and ");
+            if !steps.is_empty() {
+                return Err(key.explain(error).with_remedy(format!(
+                    "if the agent has new keys that an admin has approved, {steps}. Otherwise, do not \
+                     trust this backup"
+                )));
+            }
+        }
         if let Some(grant) = grant.filter(|_| error.code() == Code::WrongKey) {
             return Err(grant.refusal);
         }
@@ -504,9 +522,13 @@ impl LocatedBackup {
         let opened = self.unlock_any(keys, session).await;
         let saved = self.heads.save();
         let opened = opened?;
+        let is_personal = keys.iter().any(|it| matches!(it.opener(), DecryptionKey::Personal(_)));
         match saved {
-            // A failure to save the pins must not block a restore from a file or a bucket.
-            Err(error) if self.client().is_none() => session.observer().warn(&error.to_string()),
+            // A failure to save the pins must not block a restore from a file or a bucket, or with a
+            // personal key in a read-only directory.
+            Err(error) if self.client().is_none() || is_personal => {
+                session.observer().warn(&error.to_string())
+            }
             saved => saved?,
         }
         Ok(opened)

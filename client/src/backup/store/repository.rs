@@ -70,7 +70,10 @@ impl Repository {
     pub(crate) fn heads(&self) -> Result<KnownHeads> {
         match self {
             Self::Fleet(client) => client.heads(),
-            Self::Bucket(session, _) => session.optional_pins(),
+            Self::Bucket(session, bucket) => {
+                let (pins, time) = (session.optional_pins()?, bucket.time());
+                Ok(time.into_iter().fold(pins, KnownHeads::as_of))
+            }
         }
     }
 

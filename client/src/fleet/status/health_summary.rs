@@ -3,8 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use coordinator_core::finding_kinds::{AGENT_OFFLINE, COORDINATOR_SILENT, RPO_MISSED};
+use coordinator_core::finding_kinds::{
+    ACCESS_UNREVIEWED, AGENT_OFFLINE, COORDINATOR_SILENT, GRANT_UNSIGNED, KEY_LINEAGE_UNAPPROVED,
+    NEW_SIGNING_KEY, RECOVERED_BY_FORCE, RESTORED, RPO_MISSED,
+};
 use jiff::tz::TimeZone;
+
 use proto_types::verdict::DEFAULT_RPO_MS;
 use proto_types::{LogTime, count};
 use serde::Serialize;
@@ -18,6 +22,13 @@ use crate::fleet::status::cluster_health::ClusterHealth;
 use crate::fleet::status::{ClusterStatusView, NodeView, StatusView};
 use crate::fleet::verdict::{Reason, kind};
 use crate::name_list::first_names;
+
+/// Returns whether a finding is open only until a recovery is finished.
+fn is_recovery_step(finding: &FindingView) -> bool {
+    let kinds = [RESTORED, RECOVERED_BY_FORCE, ACCESS_UNREVIEWED, KEY_LINEAGE_UNAPPROVED];
+    kinds.iter().any(|kind| finding.kind == kind.name)
+        || finding.kind == GRANT_UNSIGNED.name && finding.subject == NEW_SIGNING_KEY
+}
 
 /// A problem or notice that needs the user's attention.
 #[derive(Debug, Clone, Serialize)]
@@ -327,6 +338,10 @@ impl HealthSummary {
             "a coordinator snapshot is being restored; its clusters appear when the restore finishes".to_owned()
         } else if status.stale {
             format!("according to one coordinator (possibly out of date), {description}")
+        } else if status.findings.iter().any(is_recovery_step) {
+            format!(
+                "{description}; the recovery is unfinished: run `strongroom fleet recover --finish`"
+            )
         } else {
             description
         };

@@ -7,6 +7,8 @@ mod quorum_probe;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use coordinator_core::Guarantee;
 use jiff::tz::TimeZone;
 use proto::v1;
 use proto_types::{Code, LogTime};
@@ -57,6 +59,8 @@ pub struct NodeView {
     pub version: String,
     /// Highest supported feature level, or 0 if the node is unreachable.
     pub level_max: u32,
+    /// Whether `upgrade.level_max` lowers that level.
+    pub level_pinned: bool,
     /// Milliseconds by which the clock is ahead of the median clock, if reported.
     pub clock_offset_ms: Option<i64>,
     /// Median log sync latency over the last ten seconds, or 0 if there were no syncs.
@@ -217,6 +221,7 @@ fn node_view(node: &v1::NodeStatus, end: u64) -> NodeView {
         missing_bundles: node.missing_bundles,
         version: node.version.clone(),
         level_max: node.level_max,
+        level_pinned: node.level_pinned,
         clock_offset_ms: node.clock_offset_ms,
         log_sync_median_micros: node.log_sync_median_micros,
         log_sync_p99_micros: node.log_sync_p99_micros,
@@ -423,6 +428,13 @@ impl Client {
     pub async fn require_quorum(&self) -> Result<()> {
         let options = StatusOptions { quiet: true, ..Default::default() };
         status_or_fail_fast(self, options).await.map_err(|failure| failure.error)?.map(drop)
+    }
+
+    /// Warns if the fleet's feature level lacks a guarantee that the user's action relies on.
+    pub(crate) async fn warn_without(&self, guarantee: Guarantee, advice: &str) {
+        if self.brief_status(true).await.is_ok_and(|it| guarantee.is_missing_at(it.level)) {
+            self.observer().warn(&format!("{}. {advice}", guarantee.describe()));
+        }
     }
 
     /// Returns the fleet's status with all clusters and findings.

@@ -3,7 +3,7 @@
 use backup::text::escape::plain;
 use coordinator_core::State;
 use proto_types::Code;
-use source_kubernetes::KubeApi;
+use source_kubernetes::{KubeApi, KubeConnection};
 
 use super::options::RecoveryOptions;
 use super::view::RecoveredAgentView;
@@ -17,8 +17,8 @@ use crate::{Client, Error, Result};
 
 const TOKEN_TTL_MS: u64 = 2 * 60 * 60 * 1000;
 
-/// A cluster of the verified state, and the Kubernetes cluster that replaces it.
-pub(super) struct AgentRecovery {
+/// A cluster of the fleet, and the Kubernetes cluster that replaces it.
+pub struct AgentRecovery {
     cluster: String,
     target: AgentTarget,
 }
@@ -33,28 +33,32 @@ impl AgentRecovery {
             Error::new(Code::ClusterNotFound, format!("the lost fleet has no cluster {name:?}"))
                 .with_remedy(format!("omit --cluster, or pass one of: {}", names.join(", ")))
         })?;
-        let api = KubeApi::connect(&options.connection).await?;
-        let target = AgentTarget {
-            connection: options.connection.clone(),
-            into_cluster: Some(api.name().to_owned()),
-            signer: Some(cluster.signing_key.fingerprint()),
-        };
-        Ok(Some(Self { cluster: cluster.name.clone(), target }))
+        let mut recovery = Self::connect(&cluster.name, &options.connection).await?;
+        recovery.target.signer = Some(cluster.signing_key.fingerprint());
+        Ok(Some(recovery))
+    }
+
+    /// Selects the Kubernetes cluster that gets the keys of `cluster`.
+    #[proto::boxed]
+    pub async fn connect(cluster: &str, connection: &KubeConnection) -> Result<Self> {
+        let into_cluster = Some(KubeApi::connect(connection).await?.name().to_owned());
+        let target = AgentTarget { connection: connection.clone(), into_cluster, signer: None };
+        Ok(Self { cluster: cluster.to_owned(), target })
     }
 
     /// Returns the cluster's name in the fleet and in the kubeconfig.
-    pub(super) fn destination(&self) -> (String, String) {
+    pub fn destination(&self) -> (String, String) {
         (self.cluster.clone(), self.target.into_cluster.clone().unwrap_or_default())
     }
 
     /// Restores the keys and creates the agent's token. A failure is only a warning, because the fleet
     /// is recovered.
-    pub(super) async fn run(
+    pub(super) async fn run_or_warn(
         self,
         admin: &Client,
         key: LoadedRecoveryKey,
     ) -> Option<RecoveredAgentView> {
-        let restored = Box::pin(self.restore(admin, key)).await;
+        let restored = self.run(admin, key).await;
         restored
             .inspect_err(|error| {
                 let (cluster, into) = self.destination();
@@ -70,8 +74,18 @@ impl AgentRecovery {
             .ok()
     }
 
-    async fn restore(&self, admin: &Client, key: LoadedRecoveryKey) -> Result<RecoveredAgentView> {
+    /// Restores the keys and creates the agent's token.
+    #[proto::boxed]
+    pub async fn run(&self, admin: &Client, key: LoadedRecoveryKey) -> Result<RecoveredAgentView> {
         let (public, connection) = (key.secret().public(), &self.target.connection);
+        // After a repeated rotation, the backups still need the retired key.
+        let is_former = admin
+            .describe_keys(false)
+            .await?
+            .former
+            .iter()
+            .any(|it| it.fingerprint == public.fingerprint().to_string());
+        let public = if is_former { admin.session().enrolled_recovery_key()? } else { public };
         let keys =
             admin.restore_agent_keys(&self.cluster, &BackupKey::from(key), &self.target).await?;
         if !keys.is_restored {

@@ -8,6 +8,7 @@ use proto::detail::BUCKET_URL;
 use proto_types::{ByteCount, Code, LogTime};
 use storage_bucket::{ListedObject, StoredVersion, bundle_objects, histories};
 
+use super::later_changes::{self, LaterChanges};
 use super::options::RecoveryOptions;
 use super::source::read_selected;
 use crate::connection::bucket_reader::{BucketReader, MARKER, ObjectClient};
@@ -52,7 +53,8 @@ pub async fn copy_bucket_at(
     if present.iter().any(|object| object.name == FINISHED) {
         return Ok(());
     }
-    let (source, versions) = ObjectClient::open(from, session.env())?.at(time).await?;
+    let damaged = ObjectClient::open(from, session.env())?;
+    let (source, versions) = damaged.clone().at(time).await?;
     let mut objects = select_objects(&source, &versions, time, options).await?;
     objects.retain(|object| present.binary_search(object).is_err());
     // The marker comes first, because it keeps a new fleet from starting in the prefix.
@@ -80,6 +82,13 @@ pub async fn copy_bucket_at(
     let copied = copied.await;
     progress.finish();
     copied.map_err(Error::resumable)?;
+    if let Ok((Some(signed), _)) = read_selected(&source, options).await {
+        let later = LaterChanges::find(&damaged, &versions, &signed.record)
+            .await
+            .map_err(Error::resumable)?;
+        let later = serde_json::to_vec(&later).unwrap_or_default();
+        target.run(move |bucket| bucket.put_new(later_changes::OBJECT, later)).await?;
+    }
     mark(FINISHED).await.map(drop)
 }
 
@@ -117,7 +126,9 @@ async fn select_objects(
             && histories.get(name).is_some_and(|history| history[0].is_delete_marker)
     };
     let mut objects = source.run(|bucket| bucket.list("")).await?;
-    objects.retain(|it| !is_pruned(&it.name) && it.name != STARTED && it.name != FINISHED);
+    objects.retain(|it| {
+        !is_pruned(&it.name) && ![STARTED, FINISHED, later_changes::OBJECT].contains(&&*it.name)
+    });
     Ok(objects)
 }
 

@@ -4,11 +4,14 @@
 
 mod admin;
 mod agent;
+mod check;
 mod copy;
 mod helm;
+mod later_changes;
 mod liveness;
 mod machine;
 mod options;
+mod progress;
 mod restore;
 mod source;
 mod target;
@@ -17,12 +20,15 @@ mod view;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use agent::AgentRecovery;
+pub use check::{CheckResult, ClusterCheck};
 use coordinator_core::RECOVERY_LEVEL;
 use coordinator_core::finding_kinds::RESTORED;
 pub use copy::copy_bucket_at;
 pub use helm::HelmTarget;
 pub use machine::{MachineOptions, MachineTarget};
 pub use options::{RecoveryOptions, RecoveryPlan, RecoveryPrompt};
+pub use progress::{RecoveryProgress, RecoveryStep};
 use proto::fleet_client::{FleetClient, RetryPolicy};
 use proto::tls::TlsFiles;
 use proto::v1;
@@ -31,7 +37,6 @@ pub use target::{RecoveryTarget, TargetAddresses};
 pub use view::{FleetRecoveryView, RecoveredAgentView};
 
 use self::admin::SavedLogin;
-use self::agent::AgentRecovery;
 use self::source::RecoverySource;
 use crate::backup::ListOptions;
 use crate::connection::bucket_reader::ObjectClient;
@@ -68,6 +73,16 @@ pub async fn recover<T: RecoveryTarget>(
         let message = format!("cannot recover into a coordinator of another fleet ({other})");
         return Err(Error::new(Code::WrongFleet, message).with_remedy(EMPTY_TARGET));
     }
+    let retired = source.retired_key_finding();
+    if let Some(finding) = &retired {
+        session.observer().warn(&format!(
+            "{}. This recovery needs the retired key's shares, and no agent backs up until you {}",
+            finding.message,
+            finding.remedy.split(". If").next().unwrap_or_default()
+        ));
+    }
+    // Its token would make the agent trust the retired key.
+    let agent = agent.filter(|_| retired.is_none());
     let key = prompt.recovery_key()?;
     let seed = source.open_authority(&key)?;
 
@@ -83,7 +98,7 @@ pub async fn recover<T: RecoveryTarget>(
     let first = match running {
         Some(first) if restored_before => first,
         running => {
-            source.require_restorable(&bucket, options, session).await?;
+            source.require_restorable(&bucket, options, prompt, session).await?;
             liveness::require_silent(&seed, &source, login.as_ref(), session).await?;
             let claim = liveness::plan_claim(&bucket, &source, options, running.is_some()).await?;
             prompt.confirm(&source.plan(agent.as_ref().map(AgentRecovery::destination)))?;
@@ -134,7 +149,7 @@ pub async fn recover<T: RecoveryTarget>(
         };
         // The agent's token lists the coordinators, so it is created after they have joined.
         let agent = match agent {
-            Some(agent) => agent.run(admin, key).await,
+            Some(agent) => agent.run_or_warn(admin, key).await,
             None => None,
         };
         Ok::<_, Error>(FleetRecoveryView { agent, ..view })

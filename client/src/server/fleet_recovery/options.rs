@@ -55,6 +55,11 @@ pub trait RecoveryPrompt {
     /// Returns the recovery key. It is called once.
     fn recovery_key(&self) -> Result<LoadedRecoveryKey>;
 
+    /// Returns whether to recover a state that lacks changes of access which this machine has verified.
+    fn accepts_undone_access(&self, _problem: &str) -> bool {
+        false
+    }
+
     /// Confirms the recovery. It is not called if the state is already restored.
     fn confirm(&self, plan: &RecoveryPlan) -> Result<()>;
 }

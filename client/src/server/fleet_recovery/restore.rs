@@ -59,7 +59,7 @@ pub(super) async fn run(
         }
         None => {
             let record = source.reload_record(bucket, options, first.session()).await?;
-            audit_entries = record.audit_entries();
+            audit_entries = record.audit_entries().max(source.later.audit_entries);
             objects.extend(source.snapshot_records.iter().cloned());
             let listed = SnapshotCatalog::of_fleet_record(&record, objects)?;
             let incomplete = record.incomplete_clusters(listed.intact());
@@ -86,6 +86,9 @@ pub(super) async fn run(
     }
     if snapshot.is_none() {
         state = Some(found.add_key_packages(&read_key_records(bucket, first.observer()).await?));
+    }
+    if let Some(finding) = source.retired_key_finding() {
+        state = Some(found.add_finding(finding));
     }
     let audit = AuditRecovery::list(bucket, &found.state, first.session()).await;
     if let Some(audit) = &audit {

@@ -9,8 +9,8 @@ use std::path::Path;
 use backup::restore::FailureReason;
 use backup::text::escape::{self, plain};
 use coordinator_core::{
-    CLAIMS_DIRECTORY, FLEET_RECORD_DIRECTORY, FleetRecord, FleetRecordName, PrincipalId,
-    RecordedMember, State, newest_claim,
+    CLAIMS_DIRECTORY, FLEET_RECORD_DIRECTORY, FindingHandle, FindingScope, FleetRecord,
+    FleetRecordName, PrincipalId, RaiseFinding, RecordedMember, State, newest_claim,
 };
 use coordinator_snapshot::RestorableSnapshot;
 use proto::authority::certificate_digest;
@@ -18,9 +18,11 @@ use proto::ca_rotation::{CaHistory, resolve_trusted_roots};
 use proto::detail::BUCKET_URL;
 use proto::messages::record_signature::SignedRecord;
 use proto::v1;
+use proto_types::shared_finding_kinds::RECOVERY_KEY_RETIRED;
 use proto_types::{Code, KeyFingerprint, LogTime, NodeId};
 
 use super::admin::SavedLogin;
+use super::later_changes::LaterChanges;
 use super::options::{RecoveryOptions, RecoveryPlan, RecoveryPrompt};
 use crate::connection::bucket_reader::ObjectClient;
 use crate::keyring::access_catalog;
@@ -45,6 +47,7 @@ pub(super) struct RecoverySource {
     pub(super) listed: BTreeSet<FleetRecordName>,
     /// The highest generation that was claimed, or 0.
     pub(super) newest_claim: u32,
+    pub(super) later: LaterChanges,
     /// The record's name or the snapshot's path.
     name: String,
     authority: CaHistory,
@@ -101,7 +104,22 @@ impl RecoverySource {
                 None
             }
         };
-        Ok(Self { found, record, snapshot_records, listed, newest_claim, name, authority })
+        let later = LaterChanges::read(bucket, record.as_ref().map(|it| &it.0)).await?;
+        Ok(Self { found, record, snapshot_records, listed, newest_claim, later, name, authority })
+    }
+
+    /// Returns the finding to raise if the state's recovery key was replaced later.
+    pub(super) fn retired_key_finding(&self) -> Option<RaiseFinding> {
+        let (newer, key) =
+            (self.later.recovery_key?, self.found.state.fleet()?.recovery.fingerprint());
+        let message = format!(
+            "the recovered state predates a rotation of the recovery key: it has the retired key {key}, \
+             and not {newer}"
+        );
+        Some(
+            FindingHandle::new(&RECOVERY_KEY_RETIRED, FindingScope::Fleet, key.short())
+                .raise(message),
+        )
     }
 
     /// Returns the newest root certificate (DER).
@@ -153,6 +171,7 @@ impl RecoverySource {
         &self,
         bucket: &ObjectClient,
         options: &RecoveryOptions,
+        prompt: &dyn RecoveryPrompt,
         session: &Session,
     ) -> Result<()> {
         let Some((record, _)) = &self.record else {
@@ -171,15 +190,19 @@ impl RecoverySource {
                 self.name
             ));
         }
-        self.require_verified_entries(record, session)
+        match self.require_verified_entries(record, session) {
+            Err(error) if prompt.accepts_undone_access(error.cli_message()) => Ok(()),
+            result => result,
+        }
     }
 
     fn require_verified_entries(&self, record: &FleetRecord, session: &Session) -> Result<()> {
         access_catalog::require_verified_entries(session, record.state()).map_err(|error| {
             error.during(&format!("cannot recover from {}", record.name())).with_remedy(format!(
                 "recover a newer record from the bucket's earlier versions, and check who can write \
-                 to the bucket. To accept this record, pass --user-dir with a new directory and \
-                 --ca-fingerprint {}, and afterward run `strongroom access init --reset`",
+                 to the bucket. To accept this record, confirm it in a terminal, or pass --user-dir with a \
+                 new directory and --ca-fingerprint {}. Afterward, run `strongroom fleet recover \
+                 --finish` with your usual login",
                 self.root_sha256()
             ))
         })
@@ -229,7 +252,7 @@ impl RecoverySource {
         }
         if let Err(error) = access_catalog::require_verified_entries(session, &self.found.state) {
             observer.warn(&format!(
-                "{}; after the recovery, run `strongroom access init --reset` and grant access again",
+                "{}; after the recovery, run `strongroom fleet recover --finish` to sign the grants again",
                 error.cli_message()
             ));
         }
@@ -283,7 +306,10 @@ impl RecoverySource {
         {
             return Err(changed("the fleet's CA or recovery key was rotated"));
         }
-        self.require_verified_entries(&record, session)?;
+        // The first record was checked, or accepted by the user.
+        if record.state().access_log().head != self.found.state.access_log().head {
+            self.require_verified_entries(&record, session)?;
+        }
         Ok(record)
     }
 }
@@ -294,11 +320,11 @@ const TAMPERING: &str = "the bucket should have a valid fleet record, so it may 
 /// An intact record whose signer is not yet trusted.
 pub(super) struct UnverifiedRecord {
     signed: SignedRecord,
-    record: FleetRecord,
+    pub(super) record: FleetRecord,
 }
 
 impl UnverifiedRecord {
-    fn decode(name: FleetRecordName, bytes: &[u8]) -> Result<Self> {
+    pub(super) fn decode(name: FleetRecordName, bytes: &[u8]) -> Result<Self> {
         let signed = SignedRecord::decode(&name.to_string(), bytes)?;
         let record = FleetRecord::decode(name, signed.body())
             .map_err(|error| Error::new(error.code(), format!("cannot read {name}: {error}")))?;

@@ -16,8 +16,8 @@ use super::{RecordExtent, RecordName};
 use crate::codec::{self, DecodeError};
 use crate::finding_kinds::{CATALOG_BEHIND, FLEET_RECORD_OUTDATED};
 use crate::model::{
-    AccessState, BackupRow, Cluster, ClusterHead, FindingScope, KeyManagementState, PrincipalId,
-    SsoState, SsoUser,
+    AccessState, BackupRow, Cluster, ClusterHead, FindingScope, KeyManagementState,
+    NotificationQueue, PrincipalId, ReceiverProgress, SsoState, SsoUser,
 };
 use crate::state::State;
 
@@ -146,7 +146,10 @@ impl FleetRecord {
             state.principals().map(|(party, row)| (party, row.least, row.is_revoked(), row.role))
         });
         let [old_clusters, new_clusters] = [before, after].map(|state| {
-            state.clusters().map(|row| (row.id, &row.name, &row.labels, row.signing_key))
+            // A recovered fleet reports an agent as offline only if it is known to send heartbeats.
+            state
+                .clusters()
+                .map(|row| (row.id, &row.name, &row.labels, row.signing_key, row.agent.is_some()))
         });
         let is_same = before.fleet == after.fleet
             && before.location == after.location
@@ -160,6 +163,7 @@ impl FleetRecord {
             && before.cluster_limits == after.cluster_limits
             && before.retention.in_force == after.retention.in_force
             && before.change_delay == after.change_delay
+            && before.notifications.receivers.keys().eq(after.notifications.receivers.keys())
             && old_certificates.eq(new_certificates)
             && old_clusters.eq(new_clusters);
         // Only this record can tell a recovery of the backups that the catalog lacks.
@@ -307,6 +311,9 @@ fn without_backups(state: &State) -> State {
     let sso_users = state.sso.users.iter().map(|(name, user)| {
         (name.clone(), Arc::new(SsoUser { logins: Vec::new(), ..SsoUser::clone(user) }))
     });
+    // Only the names matter. They tell a recovery that the fleet sent notifications.
+    let idle = ReceiverProgress { delivered: 0, sending: 0, since: LogTime::ZERO };
+    let receivers = state.notifications.receivers.keys().map(|name| (name.clone(), idle)).collect();
     State {
         fleet: state.fleet.clone(),
         time: state.time,
@@ -333,6 +340,7 @@ fn without_backups(state: &State) -> State {
         cluster_limits: state.cluster_limits.clone(),
         sso: SsoState { users: sso_users.collect(), ..SsoState::default() },
         accepted_findings: state.accepted_findings.clone(),
+        notifications: NotificationQueue { receivers, ..NotificationQueue::default() },
         ..State::default()
     }
 }

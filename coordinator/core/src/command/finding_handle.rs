@@ -2,6 +2,8 @@
 //! A finding is identified by its scope, its subject and its kind, which defines the severity and
 //! remedy.
 
+use std::collections::BTreeMap;
+
 use proto_types::{ClusterId, FindingKind, NodeId, Severity};
 
 use super::findings::{ClearFinding, RaiseFinding};
@@ -84,6 +86,41 @@ impl FindingHandle {
             (None, true) => Some(self.clear()),
             (Some(_), true) | (None, false) => None,
         }
+    }
+
+    /// Reconciles all fleet findings of a kind whose subject identifies its condition. `due` has the
+    /// subject and message of each current condition. A user who clears one accepts no other.
+    pub fn reconcile_all(
+        kind: &'static FindingKind,
+        state: &State,
+        due: impl IntoIterator<Item = (String, String)>,
+    ) -> Vec<Command> {
+        let mut all: BTreeMap<String, Option<String>> =
+            Self::known_subjects(kind, state).map(|subject| (subject.to_owned(), None)).collect();
+        all.extend(due.into_iter().map(|(subject, message)| (subject, Some(message))));
+        let commands = all.into_iter().filter_map(|(subject, message)| {
+            let handle = Self::new(kind, FindingScope::Fleet, subject);
+            match (handle.open_finding(state), message) {
+                (Some(open), Some(message)) if open.message != message => {
+                    Some(handle.raise(message).into())
+                }
+                (_, message) => handle.reconcile(state, message.map(|it| handle.raise(it))),
+            }
+        });
+        let mut commands: Vec<Command> = commands.collect();
+        // A condition that replaces another leaves no moment without a finding.
+        commands.sort_by_key(|command| matches!(command, Command::ClearFinding(_)));
+        commands
+    }
+
+    /// Returns the subjects of the open and the accepted fleet findings of a kind.
+    pub fn known_subjects<'s>(
+        kind: &'static FindingKind,
+        state: &'s State,
+    ) -> impl Iterator<Item = &'s str> {
+        let open = state.findings_of(FindingScope::Fleet).map(|(key, _)| key);
+        let known = open.chain(&state.accepted_findings).filter(|key| key.kind == kind.name);
+        known.map(|key| key.subject.as_str())
     }
 }
 

@@ -87,7 +87,14 @@ impl OidcProvider {
             {
                 Ok(user_info) => result = verify(&keys, &user_info),
                 Err(cause) => {
-                    tracing::warn!(%cause, "cannot fetch a user's groups from the OIDC provider")
+                    tracing::warn!(%cause, "cannot fetch a user's groups from the OIDC provider");
+                    let message = format!(
+                        "the ID token has no {:?} claim, and the provider's UserInfo endpoint did not \
+                         supply it ({cause}). If trying again does not help, ask an admin to have the \
+                         provider put the claim in the ID token, or return unsigned UserInfo responses",
+                        config.groups_claim
+                    );
+                    return Err(ApiError::new(Code::SsoLoginRefused, message));
                 }
             }
         }

@@ -12,7 +12,7 @@ use coordinator_core::{
 };
 use coordinator_snapshot::AuditObjectName;
 use proto::ApiError;
-use proto_types::{Code, FindingKind, LogTime, count};
+use proto_types::{Code, LogTime, count};
 use storage::bucket::bundle_objects::parse_path;
 use storage::bucket::{DefaultRetention, StoredVersion};
 
@@ -37,6 +37,95 @@ struct LockPass {
     remaining: Vec<StoredVersion>,
     /// Whether a user's scrub has asked for a new pass.
     is_requested: bool,
+    /// Whether this pass has found a version in governance mode.
+    found_governance: bool,
+    /// Whether needed versions are in governance mode, once that is known.
+    has_governance: Option<bool>,
+    /// The bucket's default retention, once it has been read.
+    retention: Option<Option<DefaultRetention>>,
+}
+
+/// A condition that weakens the protection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum LockWeakness {
+    NotExtended { days: u32 },
+    ShortRetention { days: u32 },
+    GovernanceMode,
+    GovernanceVersions,
+    EventHold,
+}
+
+impl LockWeakness {
+    /// Returns the weaknesses, worst first.
+    fn all(
+        lock_days: Option<u32>,
+        retention: &DefaultRetention,
+        has_governance: bool,
+    ) -> Vec<Self> {
+        let DefaultRetention { days, is_compliance, has_event_hold } = *retention;
+        let all = [
+            (lock_days.is_none(), Self::NotExtended { days }),
+            (lock_days > Some(days), Self::ShortRetention { days }),
+            (!is_compliance, Self::GovernanceMode),
+            (is_compliance && has_governance, Self::GovernanceVersions),
+            (has_event_hold, Self::EventHold),
+        ];
+        all.into_iter().filter_map(|(applies, weakness)| applies.then_some(weakness)).collect()
+    }
+
+    /// Returns the finding's subject, which is what a user accepts by clearing it.
+    fn subject(self) -> String {
+        match self {
+            Self::NotExtended { days } => format!("not-extended-{days}d"),
+            Self::ShortRetention { days } => format!("retention-{days}d"),
+            Self::GovernanceMode => "governance-mode".to_owned(),
+            Self::GovernanceVersions => "governance-versions".to_owned(),
+            Self::EventHold => "event-hold".to_owned(),
+        }
+    }
+
+    fn message(self) -> String {
+        match self {
+            Self::NotExtended { days } => format!(
+                "bucket.lock_days is not set, so each lock expires {} after its upload, even if the \
+                 newest backup needs the object",
+                count(u64::from(days), "day")
+            ),
+            Self::ShortRetention { days } => format!(
+                "backups are locked for only {}, because the bucket's default retention is shorter \
+                 than bucket.lock_days",
+                count(u64::from(days), "day")
+            ),
+            Self::GovernanceMode => {
+                "the bucket's default retention is in governance mode, which an \
+                                     administrator can bypass"
+                    .to_owned()
+            }
+            Self::GovernanceVersions => {
+                "objects that the backups need are still locked in governance \
+                                         mode, which an administrator can bypass"
+                    .to_owned()
+            }
+            Self::EventHold => {
+                "the bucket has a default event hold, so the locks of pruned objects \
+                                never expire"
+                    .to_owned()
+            }
+        }
+    }
+}
+
+/// Returns the commands that show the worst weakness that no user has accepted. With only one open
+/// finding, `finding clear` needs no subject.
+fn weakness_commands(state: &State, weaknesses: &[LockWeakness]) -> Vec<Command> {
+    let is_accepted = |it: &&LockWeakness| {
+        state
+            .accepted_findings()
+            .any(|key| key.kind == BUCKET_LOCK_WEAK.name && key.subject == it.subject())
+    };
+    let (accepted, others): (Vec<&LockWeakness>, Vec<_>) = weaknesses.iter().partition(is_accepted);
+    let due = accepted.iter().chain(others.first()).map(|it| (it.subject(), it.message()));
+    FindingHandle::reconcile_all(&BUCKET_LOCK_WEAK, state, due)
 }
 
 /// Returns whether locks that end at `until` need no new pass. They also do if the period has been
@@ -61,24 +150,6 @@ fn needed_versions(state: &State, mut versions: Vec<StoredVersion>) -> Vec<Store
     versions
 }
 
-/// Describes the setting that weakens the protection, if there is one.
-fn weakness(lock_days: Option<u32>, retention: &DefaultRetention) -> Option<String> {
-    let days = count(u64::from(retention.days), "day");
-    Some(match lock_days {
-        None => format!(
-            "bucket.lock_days is not set, so each lock expires {days} after its upload, even if \
-             the newest backup needs the object"
-        ),
-        Some(wanted) if wanted > retention.days => format!(
-            "backups are locked for only {days}, because the bucket's default retention is \
-             shorter than bucket.lock_days"
-        ),
-        _ if !retention.is_compliance => "the bucket's default retention is in governance mode, which an administrator can bypass".to_owned(),
-        _ if retention.has_event_hold => "the bucket has a default event hold, so the locks of pruned objects never expire".to_owned(),
-        _ => return None,
-    })
-}
-
 impl BundleManager {
     /// Keeps the needed objects locked while this node is the leader, until the future is dropped.
     pub(crate) async fn maintain_locks(&self, lock_days: Option<u32>) {
@@ -100,11 +171,13 @@ impl BundleManager {
             if state.location().to != BundleLocation::Bucket || !state.location().settled {
                 (timer.due_ms, pass) = (0, LockPass::default());
                 if state.location().to != BundleLocation::Bucket {
-                    self.report_lock(&BUCKET_LOCK_WEAK, None).await;
-                    self.report_lock(&BUCKET_LOCK_FAILING, None).await;
+                    pass.retention = Some(None);
+                    self.report_weakness(lock_days, &mut pass).await;
+                    self.report_failure(None).await;
                 }
                 continue;
             }
+            self.report_weakness(lock_days, &mut pass).await;
             let scrubs = timer.scrubs;
             if !timer.is_due(&self.inner) {
                 continue;
@@ -119,25 +192,39 @@ impl BundleManager {
             // One failure may be a lost request or a change of leader.
             if std::mem::replace(&mut has_failed, error.is_some()) || error.is_none() {
                 let message = error.map(|it| format!("cannot extend the locks: {}", it.message()));
-                self.report_lock(&BUCKET_LOCK_FAILING, message).await;
+                self.report_failure(message).await;
             }
         }
     }
 
-    async fn report_lock(&self, kind: &'static FindingKind, message: Option<String>) {
-        let (state, finding) = (self.inner.raft.local().state, FindingHandle::of_fleet(kind));
-        let command =
-            match (message.map(|it| finding.raise(finding_text(it))), finding.open_finding(&state))
-            {
-                // The messages of errors vary, and say nothing new.
-                (Some(due), Some(open))
-                    if *kind == BUCKET_LOCK_WEAK && due.message != open.message =>
-                {
-                    Some(due.into())
-                }
-                (due, _) => finding.reconcile(&state, due),
-            };
-        if let Some(command) = command {
+    async fn report_failure(&self, message: Option<String>) {
+        let finding = FindingHandle::of_fleet(&BUCKET_LOCK_FAILING);
+        let due = message.map(|it| finding.raise(finding_text(it)));
+        if let Some(command) = finding.reconcile(&self.inner.raft.local().state, due) {
+            self.record_finding(command).await;
+        }
+    }
+
+    async fn report_weakness(&self, lock_days: Option<u32>, pass: &mut LockPass) {
+        let (Some(retention), state) = (pass.retention, self.inner.raft.local().state) else {
+            return;
+        };
+        // Versions keep their mode when the default changes, so they count until a pass finds none.
+        let modes = [LockWeakness::GovernanceMode, LockWeakness::GovernanceVersions]
+            .map(LockWeakness::subject);
+        let was_reported = FindingHandle::known_subjects(&BUCKET_LOCK_WEAK, &state)
+            .any(|it| modes.iter().any(|mode| mode == it));
+        // A finding of an earlier version has no subject, and may be about the mode.
+        pass.is_requested |= pass.has_governance.is_none()
+            && FindingHandle::known_subjects(&BUCKET_LOCK_WEAK, &state).any(str::is_empty);
+        if retention.is_some_and(|it| !it.is_compliance) {
+            pass.has_governance = Some(true);
+        }
+        // Without extension, those versions expire, and no pass checks them.
+        let has_governance =
+            *pass.has_governance.get_or_insert(was_reported) && lock_days.is_some();
+        let weaknesses = retention.map(|it| LockWeakness::all(lock_days, &it, has_governance));
+        for command in weakness_commands(&state, &weaknesses.unwrap_or_default()) {
             self.record_finding(command).await;
         }
     }
@@ -156,11 +243,8 @@ impl BundleManager {
             Err(_) if lock_days.is_none() => return self.record_locks(state, LogTime::ZERO).await,
             read => read?,
         };
-        self.report_lock(
-            &BUCKET_LOCK_WEAK,
-            retention.as_ref().and_then(|it| weakness(lock_days, it)),
-        )
-        .await;
+        pass.retention = Some(retention);
+        self.report_weakness(lock_days, pass).await;
         let Some((days, retention)) = lock_days.zip(retention.filter(|it| it.days > 0)) else {
             self.record_locks(state, LogTime::ZERO).await?;
             let message = "the bucket has no Object Lock with a default retention";
@@ -181,7 +265,13 @@ impl BundleManager {
             let versions = listing.await?;
             let remaining = needed_versions(&self.inner.raft.read().await?.state, versions);
             let until = LogTime::from_millis((now.as_millis() + period_ms) / 1000 * 1000);
-            *pass = LockPass { until, remaining, is_requested: false };
+            *pass = LockPass {
+                until,
+                remaining,
+                is_requested: false,
+                found_governance: false,
+                ..*pass
+            };
         }
         let (until_ms, mut failures, mut result) = (pass.until.as_millis(), Vec::new(), Ok(()));
         while !pass.remaining.is_empty() && failures.len() < FAILURES_MAX {
@@ -190,20 +280,26 @@ impl BundleManager {
             let requests = batch.iter().cloned().map(|version| {
                 self.blocking("extend-lock", move |inner| {
                     match bucket(inner)?.extend_lock(&version, until_ms, is_compliance) {
-                        Err(error) if !error.is_not_found() => Err(failed(&error)),
-                        _ => Ok(()),
+                        Err(error) if error.is_not_found() => Ok(true),
+                        extended => extended.map_err(|error| failed(&error)),
                     }
                 })
             });
             let results = futures::future::join_all(requests).await;
-            for (version, error) in batch.into_iter().zip(results).filter(|(_, it)| it.is_err()) {
-                failures.push(version);
-                result = error;
+            for (version, extended) in batch.into_iter().zip(results) {
+                match extended {
+                    Ok(is_compliance) => pass.found_governance |= !is_compliance,
+                    Err(error) => {
+                        failures.push(version);
+                        result = Err(error);
+                    }
+                }
             }
         }
         // The next attempt tries the others first.
         pass.remaining.splice(..0, failures);
         result?;
+        pass.has_governance = Some(pass.found_governance);
         tracing::info!(event = "locks_extended", until_ms, "extended the bucket's locks");
         self.record_locks(state, pass.until).await
     }

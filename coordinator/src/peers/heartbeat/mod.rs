@@ -168,6 +168,7 @@ impl PeerHeartbeat {
         let syncs = self.sync_times.stats();
         status.level_min = u32::from(self.levels.min.get());
         status.level_max = u32::from(self.levels.max.get());
+        status.level_pinned = self.levels.max < Level::NEWEST;
         status.lacks_room = self.lacks_room.load(Ordering::Relaxed);
         status.log_syncs_recent = syncs.recent;
         status.log_sync_median_micros = syncs.median_micros;

@@ -182,13 +182,23 @@ impl RaftNode {
     /// Returns whether the fleet is about to reach the feature level that has the audit log. Leader
     /// only.
     pub(crate) async fn audit_level_is_imminent(&self) -> bool {
+        self.is_about_to_reach(AUDIT_LOG_LEVEL).await
+    }
+
+    /// Returns whether the feature level is about to rise. Leader only.
+    pub(crate) async fn level_is_rising(&self) -> bool {
         let active = self.published.borrow().state.level();
-        if active >= AUDIT_LOG_LEVEL || self.peer_heartbeat.levels().max < AUDIT_LOG_LEVEL {
+        self.is_about_to_reach(Level::new(active.get() + 1)).await
+    }
+
+    async fn is_about_to_reach(&self, level: Level) -> bool {
+        let active = self.published.borrow().state.level();
+        if active >= level || self.peer_heartbeat.levels().max < level {
             return false;
         }
         self.peer_heartbeat.first_round().await;
         let members = self.membership().members.into_keys().collect();
-        self.peer_heartbeat.supported(&members, AUDIT_LOG_LEVEL).is_ok()
+        self.peer_heartbeat.supported(&members, level).is_ok()
     }
 
     /// Rejects a command above the highest feature level that this node supports.

@@ -3,6 +3,7 @@
 mod authority;
 mod bundles;
 mod confirm_time;
+mod finish;
 mod init;
 mod recover;
 mod renew;
@@ -24,11 +25,16 @@ pub enum FleetCommand {
   # Recreate a lost fleet from a coordinator snapshot, prompting for the shares
   strongroom fleet init --from-snapshot prod.snapshot --shares --dir /var/lib/strongroom/coordinator --listen 10.0.0.1:7401")]
     Init(Box<init::InitArgs>),
-    /// Rebuild lost coordinators from their bucket
+    /// Rebuild lost coordinators from their bucket, or finish any recovery
     ///
     /// Recovers the backups, users, policies and grants, and logs you in as an admin. It needs the
     /// recovery key and read access to the bucket. The old coordinators can no longer delete from the
     /// bucket or accept backups. After an interruption, run the command again.
+    ///
+    /// With --finish, it takes the steps that remain after this or any other recovery, and ends by
+    /// decrypting a new backup of each cluster with your own key. It asks before it enrolls an agent,
+    /// approves a key, confirms the review of access, signs grants or resumes pruning. Without a
+    /// terminal, it prints the commands for those steps, and exits with code 6.
     #[command(after_help = "Examples:
   # Recover into a Helm release whose pods are waiting
   strongroom fleet recover --namespace strongroom --shares
@@ -38,6 +44,9 @@ pub enum FleetCommand {
 
   # Recover on the host of the first coordinator
   strongroom fleet recover --from s3://backups/prod --shares --dir /var/lib/strongroom/coordinator --listen 10.0.0.1:7401
+
+  # Finish a recovery, and check that you can decrypt new backups
+  strongroom fleet recover --finish
 
   # Copy a damaged bucket as it was before an attack, and recover from the copy
   strongroom fleet recover --namespace strongroom --from s3://backups/prod --bucket-at 2026-11-21T02:30Z --into s3://backups/prod-2 --old-fleet-is-off --shares")]

@@ -2,6 +2,7 @@
 
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
 use backup::source::KubeConnection;
 use backup::text::escape::{self, plain};
@@ -21,6 +22,7 @@ use futures::TryFutureExt;
 use proto_types::Code;
 use serde::Serialize;
 
+use super::finish::{self, FinishOptions};
 use crate::commands::flags::bucket_args::{bucket_url, parse_url};
 use crate::commands::flags::key_args::RecoveryArgs;
 use crate::context::Context;
@@ -30,6 +32,8 @@ use crate::terminal::prompt;
 const MACHINE_FLAGS: [&str; 6] =
     ["dir", "listen", "advertise", "metrics_listen", "data_dir", "settings"];
 const KUBERNETES: &str = "Recover into a Helm release";
+const FINISH: &str = "Finish a recovery";
+const AGENT_TIMEOUT_MS: u64 = 5 * 60 * 1000;
 const MACHINES: &str = "Recover on this machine";
 
 /// Arguments of `fleet recover`.
@@ -74,9 +78,19 @@ pub struct RecoverArgs {
     /// Do not wait for the other coordinators to join. On machines, JSON and YAML output imply this
     #[arg(long)]
     no_wait: bool,
-    /// Do not ask for confirmation in a terminal
+    /// Do not ask to confirm the recovery, or to accept unchecked clusters
     #[arg(long, short)]
     yes: bool,
+    /// Take the remaining steps of a recovery, and decrypt a new backup of each cluster. With
+    /// --namespace or --dir, recover the coordinators first
+    #[arg(long, help_heading = FINISH)]
+    finish: bool,
+    /// Repeat a rotation that the recovery has undone, to the key in this recovery.pub
+    #[arg(long, value_name = "FILE", requires = "finish", help_heading = FINISH)]
+    recovery_pub: Option<PathBuf>,
+    /// How long to wait for an agent [default: 5m]
+    #[arg(long, value_name = "TIME", requires = "finish", value_parser = datetime::parse_duration_ms, help_heading = FINISH)]
+    timeout: Option<u64>,
     /// Namespace of the release, whose pods are waiting
     #[arg(short, long, value_name = "NAMESPACE", conflicts_with_all = MACHINE_FLAGS, help_heading = KUBERNETES)]
     namespace: Option<String>,
@@ -120,13 +134,75 @@ struct RecoverOutput {
     join_commands: Vec<String>,
 }
 
+impl RecoverArgs {
+    /// Returns whether any flag is given that applies only to the recovery of the coordinators.
+    fn recovers_coordinators(&self) -> bool {
+        let texts = [
+            &self.from,
+            &self.ca_fingerprint,
+            &self.record,
+            &self.namespace,
+            &self.name,
+            &self.listen,
+            &self.advertise,
+            &self.metrics_listen,
+        ];
+        let paths = [&self.snapshot, &self.dir, &self.data_dir, &self.settings];
+        texts.iter().any(|it| it.is_some())
+            || paths.iter().any(|it| it.is_some())
+            || self.old_fleet_is_off
+            || self.partial
+            || self.no_wait
+    }
+
+    fn connection(&self) -> KubeConnection {
+        let variable = || std::env::var_os("KUBECONFIG").filter(|it| !it.is_empty());
+        let kubeconfig = self.kubeconfig.clone().or_else(|| variable().map(PathBuf::from));
+        KubeConnection { kubeconfig, context: self.context.clone() }
+    }
+}
+
 pub(super) async fn run(arguments: RecoverArgs, context: &Context) -> Result<()> {
+    if !arguments.finish {
+        return Box::pin(recover_coordinators(arguments, context)).await.map(drop);
+    }
+    let mut options = FinishOptions {
+        keys: Vec::new(),
+        newer_key: arguments
+            .recovery_pub
+            .as_deref()
+            .map(client::files::keys::recovery_public)
+            .transpose()?,
+        cluster: arguments.cluster.clone(),
+        connection: arguments.connection(),
+        timeout_ms: arguments.timeout.unwrap_or(AGENT_TIMEOUT_MS),
+        yes: arguments.yes,
+    };
+    options.keys.extend(match arguments.recovers_coordinators() {
+        false => arguments.recovery.read(context)?,
+        true if context.screen.is_json() => {
+            return Err(Error::usage(
+                "JSON and YAML output cannot describe both the recovery and --finish",
+            )
+            .with_remedy(
+                "run the command without --finish, and then `strongroom fleet recover --finish`",
+            ));
+        }
+        true => Box::pin(recover_coordinators(arguments, context)).await?,
+    });
+    finish::run(options, context).await
+}
+
+/// Returns the recovery key, so that the holders supply their shares only once.
+async fn recover_coordinators(
+    arguments: RecoverArgs,
+    context: &Context,
+) -> Result<Option<LoadedRecoveryKey>> {
     let (session, from) = (&context.session, arguments.from.as_deref());
     if from.is_some_and(|from| bucket_url(Path::new(from)).is_none()) {
         return Err(Error::usage("--from must be a bucket URL, such as s3://BUCKET/PREFIX"));
     }
-    let variable = || std::env::var_os("KUBECONFIG").filter(|it| !it.is_empty());
-    let kubeconfig = arguments.kubeconfig.clone().or_else(|| variable().map(PathBuf::from));
+    let connection = arguments.connection();
     let mut options = RecoveryOptions {
         snapshot: arguments.snapshot,
         record: arguments.record,
@@ -134,7 +210,7 @@ pub(super) async fn run(arguments: RecoverArgs, context: &Context) -> Result<()>
         old_fleet_is_off: arguments.old_fleet_is_off,
         ca_fingerprint: arguments.ca_fingerprint,
         cluster: arguments.cluster,
-        connection: KubeConnection { kubeconfig, context: arguments.context },
+        connection,
         wait: !arguments.no_wait,
     };
     let mut prompt = TerminalPrompt {
@@ -142,6 +218,7 @@ pub(super) async fn run(arguments: RecoverArgs, context: &Context) -> Result<()>
         yes: arguments.yes,
         is_copy: arguments.into.is_some(),
         lost_settings: Vec::new(),
+        key: OnceLock::new(),
         context,
     };
     let parse = |text| context.parse_time("--bucket-at", text, TimeArgumentUsage::AsOf);
@@ -199,8 +276,11 @@ pub(super) async fn run(arguments: RecoverArgs, context: &Context) -> Result<()>
             ));
         }
     };
-    context.screen.show(&output, |output| describe(output, &context.fleet_args()))?;
-    output.view.require_complete()
+    let next = (!arguments.finish).then(|| context.fleet_args());
+    context.screen.show(&output, |output| describe(output, next.as_deref()))?;
+    let next = "then run `strongroom fleet recover --finish`";
+    output.view.require_complete().map_err(|error| error.and_remedy(next))?;
+    Ok(prompt.key.into_inner())
 }
 
 /// Fails if the new fleet would save and delete snapshots in the damaged prefix.
@@ -249,6 +329,7 @@ struct TerminalPrompt<'a> {
     is_copy: bool,
     /// Describes the settings that neither the bucket nor the user supplies.
     lost_settings: Vec<String>,
+    key: OnceLock<LoadedRecoveryKey>,
     context: &'a Context,
 }
 
@@ -269,8 +350,20 @@ impl RecoveryPrompt for TerminalPrompt<'_> {
         prompt::confirm(&format!("warning: {problem}.\nCompare {check}. Does it match?"))
     }
 
+    fn accepts_undone_access(&self, problem: &str) -> bool {
+        let question = format!(
+            "warning: {}.\nThis state predates a change of grants or a key rotation that you have seen. If you did not \
+ choose an earlier state, someone has rolled the bucket back. Undo those changes, and review them later?",
+            plain(problem)
+        );
+        prompt::is_interactive()
+            && !self.context.screen.is_json()
+            && prompt::confirm(&question).is_ok()
+    }
+
     fn recovery_key(&self) -> Result<LoadedRecoveryKey> {
-        self.recovery.require(self.context)
+        let key = self.recovery.require(self.context)?;
+        Ok(self.key.get_or_init(|| key).duplicate())
     }
 
     fn confirm(&self, plan: &RecoveryPlan) -> Result<()> {
@@ -301,9 +394,9 @@ impl RecoveryPrompt for TerminalPrompt<'_> {
     }
 }
 
-fn describe(output: &RecoverOutput, fleet_args: &[String]) -> String {
+/// `next` has the flags for `fleet recover --finish`, unless this command continues with that.
+fn describe(output: &RecoverOutput, next: Option<&[String]>) -> String {
     let view = &output.view;
-    let flags: String = fleet_args.iter().map(|it| format!(" {}", shell::quoted(it))).collect();
     let newest = match view.newest_backups.is_empty() {
         true => "none".to_owned(),
         false => plain(&first_names(&view.newest_backups)),
@@ -313,12 +406,6 @@ fn describe(output: &RecoverOutput, fleet_args: &[String]) -> String {
          coordinators    {} of {}\n\
          newest backups  {newest}\n\
          logged in as    {} ({})\n\n\
-         Review the users and grants, and repeat any revocations that were undone:\n  \
-         strongroom{flags} user list\n  \
-         strongroom{flags} access list\n  \
-         strongroom{flags} access list --confirm\n\
-         Pruning is paused. Check `strongroom backup list`, then resume it:\n  \
-         strongroom{flags} finding clear --kind restored\n\
          The old coordinators' disks hold a CA key. Erase them, or run `strongroom fleet authority \
          rotate`.\n",
         plain(&view.fleet),
@@ -347,6 +434,13 @@ fn describe(output: &RecoverOutput, fleet_args: &[String]) -> String {
             "\nThe agent of {} has a token that is valid for two hours.\n{}",
             plain(&agent.cluster),
             crate::views::restore::agent_next_step(agent.needs_manifests, &agent.install_command)
+        );
+    }
+    if let Some(flags) = next {
+        let flags: String = flags.iter().map(|it| format!(" {}", shell::quoted(it))).collect();
+        let _ = writeln!(
+            text,
+            "\nPruning is paused, and nothing is checked yet. To finish the recovery, run:\n  strongroom{flags} fleet recover --finish"
         );
     }
     text

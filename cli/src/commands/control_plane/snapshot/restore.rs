@@ -46,7 +46,7 @@ pub struct RestoreArgs {
 const REVOCATIONS_UNDONE: &str = "revocations made after the snapshot are undone: users, clusters \
     and grants that were revoked since have access again, and reduced roles and cluster limits are reset. \
     Check `strongroom user list`, `strongroom cluster list` and `strongroom access list`, and repeat \
-    those changes. If there are grants, then run `strongroom access list --confirm`";
+    those changes before you confirm the review";
 
 fn describe(view: &SnapshotRestoreView) -> String {
     let absent = match (view.bundles_absent, view.bundles_in_bucket) {
@@ -73,7 +73,7 @@ fn describe(view: &SnapshotRestoreView) -> String {
          state    {}, {}\n\
          {}bundles  {} sent, {absent}\n\n\
          Agents resume automatically. Make sure that all coordinators of the old fleet are \
-         shut down.\n",
+         shut down.\nTo finish the recovery, run `strongroom fleet recover --finish`.\n",
         backup::text::escape::path(&view.file),
         backup::text::escape::plain(&view.fleet),
         view.fleet_id,

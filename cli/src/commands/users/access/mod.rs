@@ -1,7 +1,7 @@
 //! `strongroom access`: manages personal keys, and the grants that let them decrypt backups.
 
 mod follow_up;
-mod render;
+pub(crate) mod render;
 
 use std::time::Duration;
 
@@ -326,7 +326,7 @@ fn confirm_key(key: &mut UserKey, fingerprint: Option<&str>) -> Result<()> {
 }
 
 /// Returns whether a person can answer a prompt. A program that captures the output cannot.
-fn can_ask(context: &Context) -> bool {
+pub(crate) fn can_ask(context: &Context) -> bool {
     context.screen.captured().is_none() && prompt::is_interactive()
 }
 
@@ -335,7 +335,7 @@ const GRANT_SCOPE: &str = "a grant reveals everything in a cluster's backups, in
 
 /// The parts of a plan that the signer has already confirmed with arguments.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Confirmed {
+pub(crate) enum Confirmed {
     Nothing,
     Clusters,
     Everything,
@@ -343,7 +343,11 @@ enum Confirmed {
 
 /// Has the signer confirm the clusters, because the coordinators control the labels. A lockout of
 /// older versions needs confirmation only on a terminal, and is a warning otherwise.
-fn confirm_plan(plan: &AccessPlan, confirmed: Confirmed, context: &Context) -> Result<()> {
+pub(crate) fn confirm_plan(
+    plan: &AccessPlan,
+    confirmed: Confirmed,
+    context: &Context,
+) -> Result<()> {
     let describe = |grant: &PlannedGrant| {
         let (user, clusters) = (plain(&grant.key.user), plain(&grant.added().join(", ")));
         (!clusters.is_empty()).then(|| format!("{user} will be able to decrypt: {clusters}"))

@@ -45,7 +45,7 @@ fn pending(clusters: &[PendingCluster]) -> impl Iterator<Item = Row> {
         .map(|(state, clusters)| ("agents", format!("{}: {state}", names(&clusters))))
 }
 
-pub(super) fn change(view: &AccessChangeView) -> String {
+pub(crate) fn change(view: &AccessChangeView) -> String {
     aligned(&change_rows(view))
 }
 
@@ -159,9 +159,12 @@ fn old_key(grant: &GrantView) -> String {
     )
 }
 
-pub(super) fn list(view: &AccessListView, is_confirming: bool) -> String {
+pub(crate) fn list(view: &AccessListView, is_confirming: bool) -> String {
     if view.signers.is_empty() {
-        return "Personal keys are not set up. Run `strongroom access init --shares` as an admin.\n".to_owned();
+        let rows = Vec::from_iter(view.review.iter().flat_map(|it| review(it, is_confirming)));
+        let note =
+            "Personal keys are not set up. Run `strongroom access init --shares` as an admin.\n";
+        return note.to_owned() + &aligned(&rows);
     }
     let mut table = TextTable::new(&["USER", "KEY", "SELECTOR", "CLUSTERS"]);
     let signers: Vec<String> = view.signers.iter().map(|signer| plain(&signer.user)).collect();
@@ -175,9 +178,7 @@ pub(super) fn list(view: &AccessListView, is_confirming: bool) -> String {
         };
         table.push([user.clone(), key, selectors(grant), clusters]);
         if !grant.unsigned.is_empty() {
-            let matches_user =
-                grant.is_current_key && !grant.is_inactive && grant.outside_limit.is_empty();
-            let can_sync = matches_user && view.review.is_none();
+            let can_sync = grant.matches_user() && view.review.is_none();
             let advice = if can_sync { "; run `strongroom access sync`" } else { "" };
             rows.push(("unsigned", format!("{user}: {}{advice}", names(&grant.unsigned))));
         }

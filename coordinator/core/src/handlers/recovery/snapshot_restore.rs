@@ -9,9 +9,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use imbl::OrdMap;
-use proto_types::{Epoch, LeaseId, NodeId, Sequence, Sha256};
+use proto_types::{Epoch, LeaseId, LogIndex, NodeId, Sequence, Sha256};
 
-use crate::command::{AbandonRestore, BeginRestore, FindingHandle, FinishRecovery, RestorePiece};
+use crate::command::{
+    AbandonRestore, BeginRestore, FindingHandle, FinishRecovery, LogContext, RaiseFinding,
+    RestorePiece,
+};
 use crate::finding_kinds::{CHANGE_PENDING, RESTORED};
 use crate::handlers::access::{enrollment, grants, sso};
 use crate::handlers::context::ApplyContext;
@@ -20,7 +23,7 @@ use crate::levels::{BUCKET_CHECKS_LEVEL, CATALOG_LEVEL};
 use crate::model::{
     AuditLog, BundleLocation, BundleLocationState, Cluster, Event, Field, FindingScope, LeaseEnd,
     Limit, NodeRow, NodeState, ObjectRow, Outcome, PrincipalId, Refusal, RestoreProblem,
-    RetentionState, SnapshotRestoreRow, check_limit,
+    RetentionState, SnapshotRestoreRow, Voters, check_limit,
 };
 use crate::state::State;
 use crate::state::preconditions::require_fleet;
@@ -419,6 +422,21 @@ impl State {
     /// Returns a copy of the state with another audit log.
     pub fn with_audit_log(&self, audit: AuditLog) -> Self {
         Self { audit, ..self.clone() }
+    }
+
+    /// Returns a copy of the state in which this finding is open.
+    pub fn with_finding(&self, finding: RaiseFinding) -> Self {
+        let log = LogContext { index: LogIndex::new(0), voters: &Voters::default() };
+        let mut context =
+            ApplyContext { log, now: self.time, events: Vec::new(), audit_note: String::new() };
+        let mut state = self.clone();
+        findings::raise_internal(&mut state, &mut context, finding);
+        state
+    }
+
+    /// Returns the state that a restore has received, or `None` if the restore cannot be finished.
+    pub fn received_for(&self, restore: LeaseId) -> Option<Self> {
+        received_state(self, restore).ok().map(|(received, _)| received)
     }
 
     /// Returns the generation that a claim for this restore must exceed, or `None` if the restore

@@ -13,7 +13,7 @@ impl State {
     }
 
     /// Returns whether a principal is an SSO user.
-    pub(crate) fn is_sso_principal(&self, party: &PrincipalId) -> bool {
+    pub fn is_sso_principal(&self, party: &PrincipalId) -> bool {
         matches!(party, PrincipalId::User(name) if self.is_sso_user(name))
     }
 

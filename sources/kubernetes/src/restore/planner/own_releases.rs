@@ -170,17 +170,20 @@ impl OwnRelease {
     }
 
     /// Names the commands that recover the coordinators of this release, which ran in `cluster`.
-    fn recovery_note(&self, cluster: &str) -> String {
+    fn recovery_note(&self, cluster: &str, is_missing: bool) -> String {
         let (release, namespace) = (&self.instance, self.namespace());
         let name = match self.workload.name.as_str() {
             COORDINATOR_CHART => String::new(),
             name => format!(" --name {name}"),
         };
+        let install = is_missing.then(|| format!(
+            "`helm install {release} deploy/helm/strongroom -n {namespace}` with their previous values \
+             and without --wait, then "
+        ));
+        let install = install.unwrap_or_default();
         plain(&format!(
             "The backed-up cluster ran coordinators, which are not restored. If they were lost with \
-             it, recover them before you install the agent: run `helm install {release} \
-             deploy/helm/strongroom -n {namespace}` with their previous values and without --wait, \
-             then `strongroom fleet recover --namespace {namespace}{name} --cluster {cluster} \
+             it, recover them before you install the agent: run {install}`strongroom fleet recover --namespace {namespace}{name} --cluster {cluster} \
              --shares`, which prints the agent's installation with its old keys. If they had no \
              bucket, see docs/operations/all-lost.md."
         ))
@@ -258,8 +261,13 @@ impl SkippedReleases {
             found => found?,
         };
         for release in releases.iter().filter(|_| choice.filter.is_none()) {
-            if release.chart == COORDINATOR_CHART && release.is_missing(api).await {
-                skipped.notes = vec![release.recovery_note(&backup.info().cluster_name)];
+            if release.chart == COORDINATOR_CHART {
+                // A GitOps tool installs them in a new cluster before the restore, with empty volumes.
+                let is_missing = release.is_missing(api).await;
+                if is_missing || is_other_cluster {
+                    skipped.notes =
+                        vec![release.recovery_note(&backup.info().cluster_name, is_missing)];
+                }
             } else if release.is_author_of(backup) && release.is_missing(api).await {
                 // The current context may change before the agent is installed.
                 let context = api.context().map(str::to_owned);
@@ -341,7 +349,7 @@ mod tests {
     fn recovery_note_selects_the_release_and_the_cluster() {
         let up = ["coordinator", "up"];
         let release = release("apps/StatefulSet/ops/sr", COORDINATOR_CHART, &up).unwrap();
-        let note = release.recovery_note("harbour");
+        let note = release.recovery_note("harbour", true);
         let commands: Vec<&str> = note.split('`').skip(1).step_by(2).collect();
         let recover =
             "strongroom fleet recover --namespace ops --name sr --cluster harbour --shares";

@@ -1,5 +1,7 @@
 //! Tests `fleet recover` on plain machines, with real processes.
 
+mod finish;
+
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
