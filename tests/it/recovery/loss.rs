@@ -101,12 +101,12 @@ async fn operations_fleet_is_restored_from_the_bucket_alone() {
         fleet.json(0, &["cluster", "list"]).await[0]["agent"]["version"].is_string()
     })
     .await;
-    // Each change writes a fleet record.
-    fleet.json(0, &["cluster", "label", "harbour", "env=prod"]).await;
-    until_true("the bucket has a fleet record", async || {
-        s3.objects("bundles").iter().any(|name| name.contains("catalog/fleet/"))
+    until_true("the catalog has a full record", async || {
+        s3.objects("bundles").iter().any(|name| name.ends_with("full"))
     })
     .await;
+    // Each change writes a fleet record.
+    fleet.json(0, &["cluster", "label", "harbour", "env=prod"]).await;
     drop(agent);
     fleet.hosts[0].kill();
     // The admin's login is on a workstation.

@@ -146,10 +146,7 @@ impl FleetRecord {
             state.principals().map(|(party, row)| (party, row.least, row.is_revoked(), row.role))
         });
         let [old_clusters, new_clusters] = [before, after].map(|state| {
-            // A recovered fleet reports an agent as offline only if it is known to send heartbeats.
-            state
-                .clusters()
-                .map(|row| (row.id, &row.name, &row.labels, row.signing_key, row.agent.is_some()))
+            state.clusters().map(|row| (row.id, &row.name, &row.labels, row.signing_key))
         });
         let is_same = before.fleet == after.fleet
             && before.location == after.location
