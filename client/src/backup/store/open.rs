@@ -395,8 +395,8 @@ impl LocatedBackup {
             let steps = Vec::from_iter(steps.into_iter().flatten()).join(", and ");
             if !steps.is_empty() {
                 return Err(key.explain(error).with_remedy(format!(
-                    "if the agent has new keys that an admin has approved, {steps}. Otherwise, do not \
-                     trust this backup"
+                    "if the agent has new keys that an admin has approved, {steps}. A backup from \
+                     before those keys may need --shares. Otherwise, do not trust this backup"
                 )));
             }
         }

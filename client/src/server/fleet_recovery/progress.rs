@@ -65,7 +65,7 @@ impl RecoveryStep {
         matches!(self, Self::AwaitAgent { .. } | Self::Enroll { .. })
     }
 
-    /// Returns what the step does, and the arguments of the command that does it.
+    /// Returns the step's purpose, and the arguments of its command.
     pub fn describe(&self) -> (String, String) {
         let of = |purpose: &str, command: &str| (purpose.to_owned(), command.to_owned());
         match self {
@@ -271,6 +271,10 @@ impl RecoveryProgress {
             format!("{cluster}{}; {}", it.message, it.remedy)
         };
         let mut all = Vec::from_iter(self.status.findings.iter().filter(is_weakness).map(describe));
+        if self.access.as_ref().is_some_and(|it| !it.signers.is_empty() && it.grants.is_empty()) {
+            all.push("the access log has no grants, so no personal key decrypts any backup; if it was reset, repeat \
+  `strongroom access grant` for each reader".to_owned());
+        }
         let voters = self.status.nodes.iter().filter(|node| node.voter).count();
         if voters < VOTERS_MIN && self.has_new_coordinators() {
             all.push(format!(

@@ -73,7 +73,7 @@ impl LockWeakness {
         all.into_iter().filter_map(|(applies, weakness)| applies.then_some(weakness)).collect()
     }
 
-    /// Returns the finding's subject, which is what a user accepts by clearing it.
+    /// Returns the finding's subject. Clearing the finding accepts only this condition.
     fn subject(self) -> String {
         match self {
             Self::NotExtended { days } => format!("not-extended-{days}d"),

@@ -409,7 +409,10 @@ async fn finish_needs_a_key_and_trusts_no_single_agent() {
     it.admin.json(&words("finding clear --kind restored")).await;
     assert!(!it.is_unfinished().await);
     assert_eq!(it.finish_in_script("").await["finished"], false);
-    assert_eq!(it.finish_in_script(&it.shares()).await["clusters"][0]["key"], "recovery");
+    it.admin.json(&words(&format!("access init {}", it.shares()))).await;
+    let report = it.finish_in_script(&it.shares()).await;
+    assert_eq!(report["clusters"][0]["key"], "recovery");
+    assert!(report["weaknesses"].to_string().contains("no personal key decrypts"), "{report}");
 
     let public = other.join("recovery.pub");
     let pinned = it.agent.directory.join("recovery.pub");
