@@ -28,7 +28,10 @@ fn start_recovery(scenario: &Scenario, minio: &Minio, command: &str) -> (Backgro
     let running = scenario.spawn(&minio.with_credentials(&format!(
         "export CLUSTER={CLUSTER} SHELL=/bin/sh NO_COLOR=1
          for n in 1 2 3; do export SHARE_$n=keys/share-$n-of-5.age; done
-         script -qfec 'bash recover.sh' recover.log < <(yes | head; sleep 1h)"
+         : > recover.log
+         for n in {{1..9}}; do
+             until [ $(grep -o 'y/N' recover.log | wc -l) -ge $n ]; do sleep 0.2; done; echo y
+         done | script -qfec 'bash recover.sh' recover.log"
     )));
     let shown = scenario.until("the fleet is recovered", || {
         let shown = scenario.attempt("cat recover.log").stdout;
