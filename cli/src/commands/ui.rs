@@ -72,8 +72,10 @@ pub(crate) async fn run(arguments: UiArgs, context: &Context) -> Result<()> {
         key_args: arguments.keys.to_args(),
         seal_args: arguments
             .seal
-            .flag()
-            .map_or(Vec::new(), |(flag, value)| vec![flag.into(), value]),
+            .flags()
+            .into_iter()
+            .flat_map(|(flag, value)| [flag.into(), value])
+            .collect(),
         kubeconfig: arguments
             .kubeconfig
             .or_else(|| std::env::var_os("KUBECONFIG").map(PathBuf::from)),

@@ -144,6 +144,11 @@ impl ServerResponse {
         self.status == StatusCode::NOT_FOUND
     }
 
+    /// Returns whether this is an error response whose body contains `text`.
+    pub fn is_error_with(&self, text: &str) -> bool {
+        !self.status.is_success() && String::from_utf8_lossy(&self.body).contains(text)
+    }
+
     fn refusal(&self, message: &str) -> ServerError {
         let message = message.split_whitespace().collect::<Vec<_>>().join(" ");
         let message = plain(&message.chars().take(MESSAGE_CHARS_MAX).collect::<String>());

@@ -29,6 +29,10 @@ pub struct SnapshotOrigin {
     /// The Vault's `cluster_id` from `sys/seal-status`. Older backups do not have it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_id: Option<String>,
+    /// When the ACL system of a secondary Consul datacenter was created, in Unix nanoseconds. Other
+    /// snapshots contain this time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub acl_created: Option<i64>,
     /// Whether the agent could not list the secrets of an OpenBao namespace.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_sealed_namespaces: bool,

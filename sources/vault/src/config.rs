@@ -16,7 +16,7 @@ use toml::de::Error;
 use super::api::login::VaultLogin;
 use super::api::root_token::RootTokenCheck;
 use super::binding::{BindingName, Unsealer};
-use super::seal::SealAccess;
+use super::seal::{SealAccess, SealKeyFiles};
 use super::{cluster, finding_kinds, issues, source};
 
 /// Registration of the `vault` source kind, which also supports OpenBao.
@@ -68,7 +68,7 @@ struct RawVaultConfig {
     auth: Option<VaultLogin>,
     keys_file: Option<PathBuf>,
     seal_config: Option<PathBuf>,
-    seal_key: Option<PathBuf>,
+    seal_key: Option<SealKeyFiles>,
     seal_command: Option<Vec<String>>,
     wait_seconds: Option<u64>,
     stall_seconds: Option<u64>,

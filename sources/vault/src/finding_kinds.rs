@@ -16,6 +16,14 @@ proto_types::finding_kinds! {
         "protect the newest complete backup with `strongroom backup hold NAME@NUMBER --until 90d`. \
          With a key, `strongroom backup show NAME` lists the damaged entries: restore them from that \
          backup, destroy damaged KV versions, and check Vault's log and disks";
+    /// Vault's storage has a damaged entry that Vault reads when a node becomes active. The running
+    /// server works until then, and a full restore of this backup is refused. OpenBao 2.6 and 2.7
+    /// damage `core/shamir-kek` when the unseal keys of a namespace are rotated.
+    CANNOT_RESTART = "source-vault-cannot-restart", Critical, ByItself,
+        "do not restart any node. With a key, `strongroom backup show NAME` names the entry. For \
+         core/shamir-kek, rotate the root's unseal keys now with `bao operator rotate-keys`, and save \
+         the new keys where the agent reads them. For another entry, follow \"Damaged entries\" in \
+         docs/vault.md";
     /// Vault has revoked the root token that is stored with its unseal keys. After a restore into
     /// new nodes, that token does not give access, and Vault 2 refuses `generate-root` without a
     /// token by default.

@@ -15,6 +15,12 @@ pub(super) const DAMAGED: SourceIssue = SourceIssue::failure(&IssueDetails::of_s
     "the unseal keys are correct, but part of the latest snapshot cannot be decrypted",
     Some("part of the snapshot cannot be decrypted"),
 ));
+pub(super) const CANNOT_RESTART: SourceIssue = SourceIssue::failure(&IssueDetails::of_source(
+    &finding::CANNOT_RESTART,
+    "an entry that Vault needs to start is damaged, so Vault will stay sealed after its next \
+     restart or leader change",
+    Some("an entry that Vault needs to start is damaged"),
+));
 pub(super) const ROOT_TOKEN_REVOKED: SourceIssue =
     SourceIssue::of_source(&IssueDetails::of_source(
         &finding::ROOT_TOKEN_REVOKED,
@@ -75,7 +81,9 @@ pub(super) const WIPE_OUT: SourceIssue = SourceIssue::of_source(&IssueDetails::o
     None,
 ));
 
-pub(super) const ALL: [SourceIssue; 13] = [
+pub(super) const ALL: [SourceIssue; 15] = [
+    CANNOT_RESTART,
+    crate::consul::auth_methods::UNREADABLE,
     KEYS_WRONG,
     DAMAGED,
     ROOT_TOKEN_REVOKED,

@@ -22,6 +22,7 @@ mod seal;
 mod server_file;
 mod source;
 mod validation;
+mod variables;
 
 pub use app_bindings::{AppBinding, app_bindings};
 pub use binding::BindingName;
@@ -33,3 +34,4 @@ pub use records::{RestorableVersion, version_to_restore};
 pub use seal::SealAccess;
 pub use server_file::source_of_snapshot;
 pub use validation::verify_with_seal;
+pub use variables::{VariableConflict, client_variable};

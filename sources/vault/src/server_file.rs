@@ -14,7 +14,8 @@ pub async fn source_of_snapshot(
 ) -> Result<SnapshotSource, ArchiveError> {
     let unknown = vec![ServerEndpoint::default()];
     if product == Product::Consul {
-        return consul::source::items(consul::KIND.name, unknown, snapshot, Vec::new()).await;
+        let origin = SnapshotOrigin { consul: unknown, ..SnapshotOrigin::default() };
+        return consul::source::items(consul::KIND.name, origin, snapshot, Vec::new()).await;
     }
     let (about, generation) =
         snapshot.vault(None).map(|it| (records::about(&it), it.generation))?;

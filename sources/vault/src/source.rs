@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use backup::source::{SourceError, SourceIssue, SourceOpenContext};
 use source_http::{
-    KEYS, ServerEndpoint, SnapshotAttemptError, SnapshotOrigin, SnapshotRetryPolicy,
+    KEYS, ServerEndpoint, ServerError, SnapshotAttemptError, SnapshotOrigin, SnapshotRetryPolicy,
     SnapshotSource, TOKEN, Token, blocking, read_token,
 };
 use source_kubernetes::{ApiFailure, KubeApi};
@@ -66,7 +66,7 @@ struct VaultAccessReport {
     /// Whether Vault accepts the root token that is stored with the keys, if there is one.
     is_root_token_valid: Option<bool>,
     /// The ACL auth methods of the Consul that stores Vault's data.
-    auth_methods: AuthMethods,
+    auth_methods: Option<Result<AuthMethods, ServerError>>,
 }
 
 pub(super) async fn take_backup(
@@ -221,7 +221,7 @@ impl<'a> VaultBackupRun<'a> {
                 // Consul can be backed up while Vault is down.
                 let node = self.nodes.any_unsealed().await;
                 let cluster_id = node.map(|node| node.seal_status.cluster_id).unwrap_or_default();
-                let auth_methods = AuthMethods::fetch(&server, token.as_ref()).await?;
+                let auth_methods = Some(AuthMethods::fetch(&server, token.as_ref()).await);
                 (outline, VaultAccessReport { cluster_id, auth_methods, ..Default::default() })
             }
         };
@@ -423,7 +423,11 @@ impl<'a> VaultBackupRun<'a> {
         {
             taken.add_key(TOKEN, token.as_bytes().to_vec().into());
         }
-        auth_methods.add_to(&mut taken);
+        match auth_methods {
+            Some(Ok(methods)) => methods.add_to(&mut taken),
+            Some(Err(error)) => taken.add_issue(consul::auth_methods::UNREADABLE, error),
+            None => {}
+        }
         let logs_in = matches!(self.storage, VaultStorageBackend::RaftWithLogin(_));
         match is_root_token_valid {
             Some(false) => {
@@ -446,7 +450,12 @@ impl<'a> VaultBackupRun<'a> {
                     taken.add_issue(issues::SEAL_UNREADABLE, "a namespace has its own seal");
                 }
                 // The names are only in the backup, because the reason is logged (invariant K1).
-                if let damaged @ 1.. = opened.catalog.damaged.len() {
+                let damaged = &opened.catalog.damaged;
+                if damaged.iter().any(|entry| entry.prevents_startup) {
+                    taken.add_issue(issues::CANNOT_RESTART, "Vault needs a damaged entry to start");
+                }
+                if let damaged @ 1.. = damaged.iter().filter(|it| !it.is_unseal_key_copy()).count()
+                {
                     taken.add_issue(issues::DAMAGED, format!("damaged entries: {damaged}"));
                 }
                 true

@@ -44,6 +44,7 @@ pub fn clear_inherited_env(command: &mut Command) {
         if [
             "STRONGROOM_",
             "VAULT_",
+            "BAO_",
             "CONSUL_",
             "HTTPS_PROXY",
             "https_proxy",

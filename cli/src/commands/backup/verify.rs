@@ -53,7 +53,7 @@ pub(super) async fn run(arguments: &VerifyArgs, context: &Context) -> Result<()>
     })?;
     let context = &context.reading(arguments.which.bucket()).await?;
     // A seal key is of no use without a key to the backup.
-    let keys = match arguments.seal.flag() {
+    let keys = match arguments.seal.flags().first() {
         Some(_) => arguments.keys.read(context)?,
         None => arguments.keys.read_optional(context)?,
     };

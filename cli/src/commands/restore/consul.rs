@@ -52,17 +52,15 @@ impl ConsulArgs {
             return Ok(None);
         }
         // Choose the scheme as the Consul CLI does.
-        let with_scheme = |address: String| match variable("CONSUL_HTTP_SSL").as_deref() {
+        let has_tls = variable("CONSUL_HTTP_SSL")?;
+        let with_scheme = |address: String| match has_tls.as_deref() {
             _ if address.contains("://") => address,
             Some("true" | "1") => format!("https://{address}"),
             _ => format!("http://{address}"),
         };
         Ok(Some(Box::new(ConsulTarget {
-            address: self
-                .consul_address
-                .clone()
-                .or_else(|| variable(VARIABLES.address).map(with_scheme)),
-            tls: VARIABLES.tls(self.consul_ca.as_deref()),
+            address: self.consul_address.clone().or(variable(VARIABLES.address)?.map(with_scheme)),
+            tls: VARIABLES.tls(self.consul_ca.as_deref())?,
             token: VARIABLES.token(self.consul_token_file.as_deref())?,
             overrides: ConsulOverrides {
                 other_cluster: self.into_other_consul,

@@ -48,7 +48,7 @@ pub(super) fn selected(arguments: &RestoreArgs) -> Result<Vec<Box<dyn RestoreTar
         }),
         arguments.kubernetes.target(arguments.operands.iter().any(|it| is_object(it)))?,
         arguments.consul.target()?,
-        arguments.vault.target(arguments.kubernetes.connection())?,
+        arguments.vault.target(arguments.kubernetes.connection(), &arguments.include)?,
         arguments.neuvector.target(&arguments.kubernetes)?,
     ];
     Ok(all.into_iter().flatten().collect())

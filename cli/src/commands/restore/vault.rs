@@ -3,8 +3,9 @@
 use std::path::PathBuf;
 
 use backup::restore::RestoreTarget;
+use backup::text::escape::plain;
 use clap::Args;
-use client::Result;
+use client::{Error, Result};
 use source_kubernetes::KubeConnection;
 use source_vault::BindingName;
 use source_vault::restore::VaultTarget;
@@ -27,20 +28,20 @@ pub(super) const VARIABLES: ServerEnvVars = ServerEnvVars {
 #[group(skip)]
 #[command(next_help_heading = "Vault", mut_group("seal", |seal| seal.requires("to_vault")))]
 pub(super) struct VaultArgs {
-    /// Restore into Vault: the full snapshot, or only the secrets that --include selects
+    /// Restore into Vault or OpenBao: the full snapshot, or only the secrets that --include selects
     #[arg(long)]
     pub(super) to_vault: bool,
-    /// Vault address; list every node for a full restore [default: VAULT_ADDR, or from the backup]
+    /// Vault address; list every node for a full restore [default: VAULT_ADDR or BAO_ADDR, or from the backup]
     #[arg(long, value_name = "URL", value_delimiter = ',', requires = "to_vault")]
     vault_address: Vec<String>,
     /// KubeVault AppBinding of the target Vault [default: from the backup, unless you give a Vault
     /// address]
     #[arg(long, value_name = "NAMESPACE/NAME", requires = "to_vault")]
     app_binding: Option<BindingName>,
-    /// CA certificate [default: VAULT_CACERT]
+    /// CA certificate [default: VAULT_CACERT or BAO_CACERT]
     #[arg(long, value_name = "FILE", requires = "to_vault")]
     vault_ca: Option<PathBuf>,
-    /// File with a Vault token [default: the token in VAULT_TOKEN, or the backed-up root token]
+    /// File with a Vault token [default: the token in VAULT_TOKEN or BAO_TOKEN, or the backed-up root token]
     #[arg(long, value_name = "FILE", requires = "to_vault")]
     vault_token_file: Option<PathBuf>,
     /// File with Vault's unseal keys, if the backup lacks them (repeatable)
@@ -63,25 +64,50 @@ pub(super) struct VaultArgs {
     allow_pod_restart: bool,
 }
 
+/// Fails if the shell names a namespace, and the restore could write outside it.
+fn require_shell_namespace(include: &[String]) -> Result<()> {
+    let named = variable("VAULT_NAMESPACE")?.unwrap_or_default();
+    let namespace = named.trim_matches('/');
+    let is_inside = |pattern: &String| {
+        let rest = pattern.trim_start_matches('/').strip_prefix(namespace);
+        // A single name would match at any depth.
+        rest.is_some_and(|rest| rest.starts_with('/') && !rest.trim_matches(['/', '.']).is_empty())
+    };
+    if ["", "root"].contains(&namespace) || !include.is_empty() && include.iter().all(is_inside) {
+        return Ok(());
+    }
+    let namespace = plain(namespace);
+    let message = format!(
+        "VAULT_NAMESPACE or BAO_NAMESPACE names the namespace {namespace}/, but this restore would \
+         write outside it; nothing was changed"
+    );
+    Err(Error::usage(message).with_remedy(format!(
+        "paths in a backup start at the root namespace. To restore items of {namespace}/, start each \
+         --include with {namespace}/. To restore anything else, unset the variable"
+    )))
+}
+
 impl VaultArgs {
     /// Returns the Vault target, if `--to-vault` was passed.
     pub(super) fn target(
         &self,
         connection: KubeConnection,
+        include: &[String],
     ) -> Result<Option<Box<dyn RestoreTarget>>> {
         if !self.to_vault {
             return Ok(None);
         }
+        require_shell_namespace(include)?;
         let mut addresses = self.vault_address.clone();
         // Flags take precedence over the environment.
         if addresses.is_empty() && self.app_binding.is_none() {
-            addresses.extend(variable(VARIABLES.address));
+            addresses.extend(variable(VARIABLES.address)?);
         }
         Ok(Some(Box::new(VaultTarget {
             addresses,
             app_binding: self.app_binding.clone(),
             connection,
-            tls: VARIABLES.tls(self.vault_ca.as_deref()),
+            tls: VARIABLES.tls(self.vault_ca.as_deref())?,
             token: VARIABLES.token(self.vault_token_file.as_deref())?,
             keys: UnsealKeySet { seal: self.seal.load(false)?, ..read_all(&self.vault_keys)? },
             keys_to: self.keys_to.clone(),

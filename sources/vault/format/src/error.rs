@@ -67,9 +67,8 @@ impl ArchiveError {
             Self::OtherProduct(Product::Vault) => "use `strongroom vault` to read it",
             Self::OtherProduct(Product::Consul) => "use `strongroom consul` to read it",
             Self::Cut(_) | Self::Lacks(_) => {
-                "take a new snapshot. This file cannot be decrypted and must not be restored to \
-                 a server. Vault returns such files with status 200 when its seal is not \
-                 working, so check the Vault log"
+                "use another copy or take a new snapshot. This file must not be restored to a server. If \
+                 Vault returned it with status 200, its seal is not working, so check the Vault log"
             }
             Self::Damaged(_) => {
                 "use another copy or take a new snapshot; no key can decrypt this file"

@@ -60,11 +60,12 @@ pub struct Snapshot {
 impl Snapshot {
     /// Returns whether a file starts like a snapshot, or like one that was decompressed.
     pub fn is_detected_in(file: impl Read) -> bool {
-        const NAME: &[u8] = b"meta.json\0";
-        let (mut head, mut name) = (Vec::new(), [0; NAME.len()]);
+        // A repacked archive may start with any member.
+        const NAMES: [&[u8]; 3] = [b"meta.json\0", b"state.bin\0", b"SHA256SUMS"];
+        let (mut head, mut name) = (Vec::new(), [0; 10]);
         let _ = file.take(128 << 10).read_to_end(&mut head);
         let _ = flate2::read::GzDecoder::new(&head[..]).read_exact(&mut name);
-        head.starts_with(NAME) || name == NAME
+        NAMES.iter().any(|member| head.starts_with(member) || name == **member)
     }
 
     /// Validates the archive and its checksums in one pass, without parsing the state. Stops at the

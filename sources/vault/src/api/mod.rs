@@ -3,6 +3,7 @@
 
 pub(crate) mod login;
 mod login_backoff;
+pub(crate) mod product;
 pub(crate) mod root_token;
 pub(crate) mod snapshot;
 
@@ -320,6 +321,19 @@ impl ActiveVaultNode {
         let why = "only standby nodes respond".to_owned();
         Err(ServerError::Silent { address, why, is_pin_mismatch: false })
     }
+}
+
+/// Returns the cause and the next step if an error shows that an OpenBao namespace is sealed or locked.
+pub(super) fn closed_namespace(error: &ServerError, namespace: &str) -> Option<String> {
+    let ServerError::Refused { message, .. } = error else { return None };
+    let (state, command) = match message {
+        _ if message.contains("namespace is sealed") => ("sealed", "unseal"),
+        _ if message.contains("namespace has been locked") => ("locked", "unlock"),
+        _ => return None,
+    };
+    Some(format!(
+        "the namespace {namespace} or its parent is {state}; use `bao namespace {command}`"
+    ))
 }
 
 /// Parses a Vault duration: a number of seconds, or a string such as `1h30m0s`.

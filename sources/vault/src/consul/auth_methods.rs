@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use backup::source::{IssueDetails, SourceIssue};
 use http::Method;
 use proto_types::Sha256;
 use serde::{Deserialize, Serialize};
@@ -15,6 +16,12 @@ use vault_format::consul::ConsulCatalog;
 pub(super) const FILE: &str = "auth-methods.json";
 /// Path prefix of an auth method in a plan.
 pub(super) const FOLDER: &str = "acl/auth-method/";
+
+pub(crate) const UNREADABLE: SourceIssue = SourceIssue::of_source(&IssueDetails::of_source(
+    &super::finding_kinds::AUTH_METHODS_UNREADABLE,
+    "the snapshot is intact, but the agent cannot read the ACL auth methods, which it may omit",
+    Some("cannot read the ACL auth methods"),
+));
 
 /// The auth methods by name, as the API returns them.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -33,8 +40,11 @@ impl AuthMethods {
         token: Option<&Token>,
     ) -> Result<Self, ServerError> {
         let (answer, mut methods) = (server.get("acl/auth-methods", token).await?, BTreeMap::new());
-        // ACLs are disabled, or this version has no auth methods.
-        if matches!(answer.status.as_u16(), 401 | 404) {
+        // ACLs are disabled, this version has no auth methods, or this is a secondary datacenter
+        // without token replication, which cannot have any.
+        if matches!(answer.status.as_u16(), 401 | 404)
+            || answer.is_error_with("Token replication is required")
+        {
             return Ok(Self::default());
         }
         for listed in answer.json::<Option<Vec<Value>>>()?.unwrap_or_default() {

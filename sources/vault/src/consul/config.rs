@@ -18,7 +18,11 @@ use super::{finding_kinds, source};
 pub const KIND: SourceKind = SourceKind {
     name: "consul",
     read,
-    source_issues: &[source::NO_GOSSIP_KEY, source::OMITS_AUTH_METHODS],
+    source_issues: &[
+        source::NO_GOSSIP_KEY,
+        source::OMITS_AUTH_METHODS,
+        super::auth_methods::UNREADABLE,
+    ],
     items: Some(ITEMS),
     document_renderer: Some(&super::document::RENDERER),
     diff_renderer: None,

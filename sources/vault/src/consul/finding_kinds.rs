@@ -7,6 +7,11 @@ proto_types::finding_kinds! {
     GOSSIP_KEY = "source-consul-gossip-key", Warning, ByItself,
         "add keyring = \"read\" to the token's ACL policy. The agent's log shows Consul's \
          response";
+    /// The agent cannot read Consul's ACL auth methods through the API. The snapshot is stored, but
+    /// some Consul versions leave auth methods out of it, so the backup is incomplete.
+    AUTH_METHODS_UNREADABLE = "source-consul-auth-methods-unreadable", Warning, ByItself,
+        "fix the cause that the agent's log shows. In a secondary datacenter, check that its \
+         servers can reach the primary";
     /// This Consul version leaves ACL auth methods out of its snapshots. The backup has them in a
     /// separate file. `restore --to-consul` recreates them, but `consul snapshot restore` loses them.
     AUTH_METHODS = "source-consul-auth-methods", Info, ByItself,

@@ -10,6 +10,7 @@ use http::{HeaderMap, Method};
 use source_http::{
     ServerClient, ServerEndpoint, ServerError, SnapshotAttemptError, Token, blocking,
 };
+use vault_format::consul::{ANONYMOUS_TOKEN, ConsulCatalog};
 use vault_format::{Product, Snapshot};
 
 async fn leader(server: &ServerClient) -> Result<String, SnapshotAttemptError> {
@@ -60,6 +61,25 @@ pub(crate) async fn take_consistent(
         Some(reason) => Err(SnapshotAttemptError::Discarded(reason.to_owned())),
         None => Ok(snapshot),
     }
+}
+
+/// Returns when the cluster's ACL system was created, without sending it a secret. See
+/// [`ConsulCatalog::acl_created`].
+pub(super) async fn acl_created(server: &ServerClient) -> Result<Option<i128>, ServerError> {
+    let anonymous = Token::new(ANONYMOUS_TOKEN.to_owned());
+    let answer = server.get("acl/token/self", Some(&anonymous)).await?;
+    let token: serde_json::Value = answer.json().unwrap_or_default();
+    let time = token["CreateTime"].as_str().and_then(|time| time.parse::<jiff::Timestamp>().ok());
+    Ok(time.map(jiff::Timestamp::as_nanosecond))
+}
+
+/// Returns [`acl_created`] if a snapshot lacks it, as in a datacenter that does not replicate tokens.
+pub(super) async fn missing_acl_identity(
+    server: &ServerClient,
+    catalog: &ConsulCatalog,
+) -> Option<i64> {
+    catalog.acl_created.is_none().then_some(())?;
+    acl_created(server).await.ok()??.try_into().ok()
 }
 
 /// Returns the reason why the headers do not show that the leader served the snapshot with this

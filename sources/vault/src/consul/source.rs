@@ -10,7 +10,7 @@ use source_http::{
 };
 use vault_format::{ArchiveError, Snapshot};
 
-use super::auth_methods::AuthMethods;
+use super::auth_methods::{self, AuthMethods};
 use super::finding_kinds::{AUTH_METHODS, GOSSIP_KEY};
 use super::keys::{ConsulKeyFile, path_of, record_of};
 use super::{ConsulConfig, snapshot};
@@ -42,16 +42,25 @@ pub(super) async fn take(
         let server = snapshot::connect(&endpoints).await?;
         let (directory, stall) = (opening.state_dir, config.wait_limit.stall);
         let snapshot = snapshot::take_consistent(&server, token.as_ref(), directory, stall).await?;
-        Ok((snapshot, AuthMethods::fetch(&server, token.as_ref()).await?, server))
+        Ok((snapshot, server))
     };
-    let (snapshot, methods, server) =
+    let (snapshot, server) =
         config.wait_limit.adjusted_for(opening).retry(name, opening.progress, attempt).await?;
+    // No failure of the following calls discards the snapshot.
+    let methods = AuthMethods::fetch(&server, token.as_ref()).await;
     let gossip = gossip_keys(&server, token.as_ref()).await;
     let (read, index) = (snapshot.clone(), snapshot.archive.meta.index);
+    let catalog = blocking(move || read.consul_catalog()).await?;
+    let acl_created = snapshot::missing_acl_identity(&server, &catalog).await;
+    let origin = SnapshotOrigin { consul: endpoints, acl_created, ..SnapshotOrigin::default() };
     let mut taken =
-        items(name, endpoints, snapshot, gossip.as_ref().cloned().unwrap_or_default()).await?;
+        items(name, origin, snapshot, gossip.as_ref().cloned().unwrap_or_default()).await?;
+    let methods = methods.unwrap_or_else(|error| {
+        taken.add_issue(auth_methods::UNREADABLE, error);
+        AuthMethods::default()
+    });
     methods.add_to(&mut taken);
-    if methods.is_omitted_from(&blocking(move || read.consul_catalog()).await?, index) {
+    if methods.is_omitted_from(&catalog, index) {
         taken.add_issue(OMITS_AUTH_METHODS, "the snapshot lacks an auth method that the API lists");
     }
     token.into_iter().for_each(|token| taken.add_key(TOKEN, token.as_bytes().to_vec().into()));
@@ -64,11 +73,10 @@ pub(super) async fn take(
 /// Builds the backup items from a snapshot.
 pub(crate) async fn items(
     name: &str,
-    endpoints: Vec<ServerEndpoint>,
+    origin: SnapshotOrigin,
     snapshot: Snapshot,
     gossip_keys: Vec<String>,
 ) -> Result<SnapshotSource, ArchiveError> {
-    let origin = SnapshotOrigin { consul: endpoints, ..SnapshotOrigin::default() };
     let mut taken = SnapshotSource::new(name, &origin, "Consul".to_owned());
     blocking(move || {
         let token = snapshot.consul(&mut |key| taken.add_record(path_of(&key), record_of(&key)))?;
@@ -98,9 +106,7 @@ async fn gossip_keys(
 ) -> Result<Vec<String>, ServerError> {
     let request = server.request(http::Method::GET, "operator/keyring", token);
     let answer = request.query("local-only", true).send().await?;
-    if answer.status.is_server_error()
-        && String::from_utf8_lossy(&answer.body).contains("encryption not enabled")
-    {
+    if answer.is_error_with("encryption not enabled") {
         return Ok(Vec::new());
     }
     let rings: Vec<GossipKeyring> = answer.json()?;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use backup::restore::ReviewedState;
-use vault_format::vault::{InventoryChange, RestoreEffect};
+use vault_format::vault::{ConfigItem, InventoryChange, RestoreEffect};
 
 use super::super::records;
 use super::preflight::InspectedSnapshot;
@@ -44,6 +44,7 @@ pub(super) fn compare(
     backup: &InspectedSnapshot,
     now: &InspectedSnapshot,
 ) -> Option<SnapshotComparison> {
+    let taken = now.outline.snapshot().archive.taken;
     let (backup, now) = (backup.opened.as_ref()?, now.opened.as_ref()?);
     let (backed_up, live) = (&backup.inventory, &now.inventory);
     let (backup, now) = (&backup.catalog, &now.catalog);
@@ -51,7 +52,15 @@ pub(super) fn compare(
     let mut verdict = SnapshotComparison::default();
     let is_kv =
         |path: &str| backup.mounts.iter().any(|of| of.path == path && of.kv_version.is_some());
+    let is_system = |path: &str| {
+        backup.mounts.iter().any(|of| of.path == path && of.engine.ends_with("system"))
+    };
     for (path, record) in records::all(backup) {
+        // The server rewrites its built-in policies, and deletes expired ones.
+        let is_expired = |item: &ConfigItem| item.expires().is_some_and(|time| time <= taken);
+        if backup.config_items.get(path).is_some_and(|item| item.is_built_in || is_expired(item)) {
+            continue;
+        }
         verdict.compared += 1;
         match existing.remove(path) {
             None => verdict.differing.push((path.to_owned(), "only in the backup")),
@@ -67,6 +76,8 @@ pub(super) fn compare(
             Some(_) if backup.config_items.get(path).is_some_and(|item| item.id.is_empty()) => {
                 verdict.differing.push((path.to_owned(), "differs"))
             }
+            // The policies in `sys/` have their own records.
+            Some(_) if is_system(path) => {}
             Some(_) => verdict.moved.push(path.to_owned()),
         }
     }

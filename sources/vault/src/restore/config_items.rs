@@ -4,15 +4,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use backup::restore::{
-    ConflictPolicy, FailureReason, ItemOutcome, ItemReport, RestoreAction, WriteLog, WriteResult,
+    ConflictPolicy, FailureReason, ItemOutcome, ItemReport, OmissionReason, RestoreAction,
+    WriteLog, WriteResult,
 };
 use serde_json::{Value, json};
 use source_http::{BackedUpSource, ServerError, ServerPlanEntry, WriteFailure};
 use vault_format::vault::{
-    ConfigFields, ConfigItem, ConfigItemKind, IdentityAlias, config_changes, normalize_role,
+    ConfigFields, ConfigItem, ConfigItemKind, IdentityAlias, config_changes, normalize_policy,
+    normalize_role, omitted_value,
 };
 
 use super::kv::{self, KvClient, MODIFIED};
+use crate::api::closed_namespace;
 
 /// For each kind of group member: its field in a backup, and in Vault's API.
 const MEMBERS: [(ConfigItemKind, &str, &str); 2] = [
@@ -24,6 +27,8 @@ const MEMBERS: [(ConfigItemKind, &str, &str); 2] = [
 #[derive(Default, PartialEq)]
 struct LiveConfigItem {
     id: String,
+    /// The check-and-set version of an OpenBao policy.
+    version: Option<i64>,
     fields: ConfigFields,
     aliases: BTreeMap<IdentityAlias, String>,
     /// Existing groups that had the item as a member in the backup, but no longer do.
@@ -108,8 +113,11 @@ impl ConfigItemClient<'_> {
 
     async fn read(&self) -> Result<Option<LiveConfigItem>, ServerError> {
         let Some(data) = self.vault.data(self.path).await? else { return Ok(None) };
+        let version = data["version"].as_i64();
         let fields = match self.item.kind {
-            ConfigItemKind::Policy => [("policy".to_owned(), data["policy"].clone())].into(),
+            ConfigItemKind::Policy => {
+                normalize_policy(serde_json::from_value(data).unwrap_or_default())
+            }
             ConfigItemKind::Role => {
                 let mut fields = normalize_role(serde_json::from_value(data).unwrap_or_default());
                 if self.item.fields.contains_key("role_id") {
@@ -122,7 +130,7 @@ impl ConfigItemClient<'_> {
                 return self.read_identity(&data).await.map(Some);
             }
         };
-        Ok(Some(LiveConfigItem { fields, ..LiveConfigItem::default() }))
+        Ok(Some(LiveConfigItem { version, fields, ..LiveConfigItem::default() }))
     }
 
     async fn read_identity(&self, data: &Value) -> Result<LiveConfigItem, ServerError> {
@@ -174,6 +182,11 @@ impl ConfigItemClient<'_> {
         if let Some(reason) = self.vault.missing_namespace(namespace).await? {
             return Ok(Some(reason));
         }
+        if *kind == ConfigItemKind::Policy && !self.vault.is_openbao {
+            // Vault would ignore the field, and the policy could grant more or for longer.
+            let other = self.item.fields.keys().find(|name| *name != "policy");
+            return Ok(other.map(|name| format!("only OpenBao supports its field {name}")));
+        }
         if *kind == ConfigItemKind::Role && live.is_none() {
             let methods = self.auth_methods().await?;
             let now = methods.get(&mount[namespace.len()..]).map(|of| text(&of["type"]));
@@ -200,7 +213,7 @@ impl ConfigItemClient<'_> {
             };
             // Vault would take the alias away from its current owner.
             let query = json!({"alias_name": name, "alias_mount_accessor": accessor});
-            let KvClient { server, token } = self.vault;
+            let KvClient { server, token, .. } = self.vault;
             let answer = server.post(&format!("{mount}lookup/{kind}"), Some(token), &query).await?;
             let owner = answer.ok()?.body::<Value>().unwrap_or_default()["data"].take();
             if owner["id"].as_str().is_some_and(|id| live.is_none_or(|live| live.id != id)) {
@@ -216,9 +229,16 @@ impl ConfigItemClient<'_> {
     /// Writes the item's own fields.
     async fn write(&self, live: Option<&LiveConfigItem>) -> Result<(), ServerError> {
         let mut body = self.item.fields.clone();
+        if self.item.kind == ConfigItemKind::Policy {
+            if self.vault.is_openbao {
+                body.insert("cas".to_owned(), live.map_or(Some(-1), |live| live.version).into());
+            }
+            body.retain(|_, value| !value.is_null());
+            return self.vault.post(self.path, &body).await;
+        }
         // An update keeps the fields that it omits.
         for name in live.iter().flat_map(|live| live.fields.keys()) {
-            body.entry(name.clone()).or_default();
+            body.entry(name.clone()).or_insert_with(|| omitted_value(name));
         }
         body.retain(|name, _| match name.as_str() {
             "aliases" | "member_entities" | "member_groups" => false,
@@ -290,12 +310,26 @@ impl PlannedConfigItem {
         vault: &KvClient,
         (path, item): (String, ConfigItem),
         policy: ConflictPolicy,
+        now: u64,
     ) -> Result<Self, ServerError> {
         let line =
             |action, reason: &str| ServerPlanEntry::new(&path, item.kind.as_str(), action, reason);
         let client = ConfigItemClient { vault, path: &path, item: &item };
         let decide = async {
+            let left_out = |reason| ServerPlanEntry {
+                left_out: Some(OmissionReason::Unnamed),
+                ..line(RestoreAction::Skip, reason)
+            };
+            if item.is_built_in {
+                return Ok((left_out("the server maintains this built-in policy"), None));
+            }
             let live = client.read().await?;
+            if item.expires().is_some_and(|time| time <= now) {
+                let reason = "this version of the policy has expired";
+                let refused =
+                    line(RestoreAction::Refused, reason).because(FailureReason::Unrestorable);
+                return Ok((if live.is_some() { refused } else { left_out(reason) }, live));
+            }
             let changes = live.as_ref().map(|live| differences(&item, live));
             if changes.as_ref().is_some_and(Vec::is_empty) {
                 return Ok((line(RestoreAction::Unchanged, "matches the backup"), live));
@@ -320,6 +354,9 @@ impl PlannedConfigItem {
             }
             Err(error) if kv::is_damaged(&error) => {
                 (line(RestoreAction::Refused, kv::DAMAGED), None)
+            }
+            Err(error) if let Some(cause) = closed_namespace(&error, &item.namespace) => {
+                (line(RestoreAction::Refused, &cause), None)
             }
             decided => decided?,
         };

@@ -155,16 +155,20 @@ impl VaultConnection {
         let Some(token) = self.given_token().filter(|_| self.undo_token.is_none()) else {
             return Ok(());
         };
-        match server.get("auth/token/lookup-self", Some(token)).await?.ok() {
-            Err(error) if error.is_forbidden() && error.to_string().contains("invalid token") => {
-                let message = "Vault does not recognize the token from VAULT_TOKEN or --vault-token-file; \
-                 nothing was changed";
-                let remedy = "use a different token, or omit it to use the root token stored with the unseal \
-                 keys";
-                Err(refusal(Code::PermissionDenied, message, remedy).unchanged().with_flags())
-            }
-            _ => Ok(()),
+        let answer = server.get("auth/token/lookup-self", Some(token)).await?;
+        // OpenBao does not name the cause, but it shows its mounts to every valid token.
+        let is_invalid = answer.status == http::StatusCode::FORBIDDEN
+            && (answer.is_error_with("invalid token")
+                || server.get("sys/internal/ui/mounts", Some(token)).await?.status
+                    == answer.status);
+        if !is_invalid {
+            return Ok(());
         }
+        let message = "Vault does not recognize the token from VAULT_TOKEN, BAO_TOKEN or \
+                       --vault-token-file; nothing was changed";
+        let remedy =
+            "use a different token, or omit it to use the root token stored with the unseal keys";
+        Err(refusal(Code::PermissionDenied, message, remedy).unchanged().with_flags())
     }
 
     pub(super) fn is_service(&self, endpoint: &ServerEndpoint) -> bool {

@@ -9,10 +9,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use source_http::{ServerClient, ServerError, ServerResponse, Token, WriteFailure};
-use vault_format::vault::{ConfigFields, KvSecret, KvSettings, VaultMount, config_changes};
+use vault_format::vault::{
+    ConfigFields, KvSecret, KvSettings, VaultMount, VaultSealConfig, config_changes,
+};
 
 use super::decide::{KvWrite, LiveKvSecret, REPLAY_MARKER};
-use crate::api::parse_vault_duration;
+use crate::api::{closed_namespace, parse_vault_duration};
 
 /// Retry policy for a newly mounted KV version 2 engine, which is briefly unavailable.
 const UPGRADE_RETRY: ConstantBuilder =
@@ -91,6 +93,9 @@ struct KvSecretSettings {
 pub(super) struct KvClient {
     pub(super) server: ServerClient,
     pub(super) token: Token,
+    pub(super) is_openbao: bool,
+    /// The backed-up seals of the namespaces that have their own, by path.
+    pub(super) namespace_seals: BTreeMap<String, VaultSealConfig>,
 }
 
 /// The location of a secret.
@@ -178,8 +183,12 @@ impl KvClient {
         let mut parent = String::new();
         for name in namespace.split_terminator('/') {
             if self.get(&format!("{parent}sys/namespaces/{name}")).await?.is_not_found() {
-                let flag =
+                let mut flag =
                     if parent.is_empty() { String::new() } else { format!("-namespace={parent} ") };
+                if let Some(seal) = self.namespace_seals.get(&format!("{parent}{name}/")) {
+                    flag +=
+                        &format!("-key-shares={} -key-threshold={} ", seal.shares, seal.threshold);
+                }
                 return Ok(Some(format!(
                     "the namespace {parent}{name}/ does not exist; run `bao namespace create \
                      {flag}{name}`, and repeat the restore"
@@ -215,7 +224,12 @@ impl KvClient {
                 )),
             });
         }
-        let KvResponse::<Value> { data } = answer.json()?;
+        let data = match answer.json::<KvResponse<Value>>() {
+            Err(error) if let Some(cause) = closed_namespace(&error, namespace) => {
+                return Ok(LiveMountState::Unfit(cause));
+            }
+            answer => answer?.data,
+        };
         let path = data["path"].as_str().map_or(whole.clone(), |path| format!("{namespace}{path}"));
         let engine = data["type"].as_str().unwrap_or("?");
         Ok(match ["kv", "generic"].contains(&engine) && whole.starts_with(&path) {

@@ -43,6 +43,12 @@ impl InspectedSnapshot {
         .await
     }
 
+    /// Returns the Raft addresses of the cluster's members.
+    pub(super) fn members(&self) -> Vec<String> {
+        let servers = self.outline.snapshot().archive.meta.servers();
+        servers.iter().map(|server| server.address.clone()).collect()
+    }
+
     /// Returns the entries that are known to be damaged.
     pub(super) fn damaged(&self) -> &[DamagedEntry] {
         self.opened.as_ref().map_or(&[], |opened| &opened.catalog.damaged)

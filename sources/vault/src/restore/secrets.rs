@@ -21,7 +21,7 @@ use source_http::{
 };
 use vault_format::vault::{
     ConfigItem, ConfigItemKind, DamagedEntry, KvSecret, KvSecretVersion, KvSettings,
-    KvVersionState, VaultMount,
+    KvVersionState, VaultMount, VaultSealConfig,
 };
 use zeroize::Zeroizing;
 
@@ -29,7 +29,8 @@ use super::config_items::{self, PlannedConfigItem};
 use super::connection::{VaultConnection, is_same_vault};
 use super::decide::{KvWrite, LiveKvSecret, SecretRestoreDecision, decide};
 use super::kv::{self, KvClient, KvSecretLocation, KvWriteError, LiveMountState};
-use super::{KIND, VaultTarget, unsupported};
+use super::{KIND, VaultTarget, list, unsupported};
+use crate::api::product::ServerProduct;
 use crate::{api, records};
 
 /// File that a safety file contains instead of a snapshot.
@@ -50,6 +51,11 @@ struct SelectedSecrets {
     /// Names the other damaged entries.
     #[serde(skip)]
     warning: Option<String>,
+    /// Names the sealed namespaces in which the selection may match more items.
+    #[serde(skip)]
+    unsearched: Option<String>,
+    #[serde(skip)]
+    namespace_seals: BTreeMap<String, VaultSealConfig>,
 }
 
 struct PlannedSecret {
@@ -75,6 +81,14 @@ pub(super) struct VaultSecretsRestore<'p> {
     secrets: Vec<PlannedSecret>,
     config_items: Vec<PlannedConfigItem>,
     warning: Option<String>,
+    unsearched: Option<String>,
+}
+
+/// Returns whether a pattern may match a path in a namespace that it does not spell out.
+fn may_match_in(pattern: &str, namespace: &str) -> bool {
+    let pattern = pattern.trim_start_matches("./").trim_matches('/');
+    let literal = pattern.split(['*', '?', '[', '{']).next().unwrap_or_default();
+    !pattern.contains('/') || namespace.starts_with(literal)
 }
 
 async fn read_selected_secrets(
@@ -112,6 +126,18 @@ async fn read_selected_secrets(
         return Err(refusal(Code::KeyMissing, plain(&message), remedy));
     }
     let catalog = &opened.catalog;
+    let is_excluded = |namespace: &str| {
+        source.request.choice.exclude.matches(namespace.trim_end_matches('/').as_bytes())
+    };
+    let sealed = catalog.sealed_namespaces.iter().map(String::as_str);
+    let sealed =
+        sealed.filter(|it| !is_excluded(it) && globs.iter().any(|glob| may_match_in(glob, it)));
+    let unsearched = list(sealed).map(|sealed| {
+        format!(
+            "nothing is restored in these namespaces, because the backup lacks their unseal keys: \
+             {sealed}. To include them, pass those keys with --vault-keys"
+        )
+    });
     let paths = catalog.secrets.keys().filter(|path| is_chosen(path.as_bytes()));
     let paths: Vec<String> =
         paths.filter(|path| catalog.damage_of(path, version).is_none()).cloned().collect();
@@ -140,7 +166,8 @@ async fn read_selected_secrets(
     blocking(move || {
         let secrets = opened.secrets(paths.iter().map(String::as_str));
         let (cluster_id, mounts) = (opened.catalog.cluster_id, opened.catalog.mounts);
-        let config_items = opened.catalog.config_items;
+        let (config_items, namespace_seals) =
+            (opened.catalog.config_items, opened.catalog.namespace_seals);
         secrets.map(|secrets| SelectedSecrets {
             cluster_id,
             mounts,
@@ -148,6 +175,8 @@ async fn read_selected_secrets(
             config_items,
             damaged,
             warning,
+            unsearched,
+            namespace_seals,
         })
     })
     .await
@@ -205,7 +234,9 @@ pub(super) async fn plan<'p>(
         },
     };
     connection.require_known_token(&server).await?;
-    let kv = KvClient { token: token(&connection, &server, is_own).await?, server };
+    let token = token(&connection, &server, is_own).await?;
+    let is_openbao = ServerProduct::of(&server).await.is_some_and(|it| it.is_openbao);
+    let kv = KvClient { server, token, is_openbao, namespace_seals: chosen.namespace_seals };
 
     let used: BTreeSet<&str> =
         chosen.secrets.values().map(|secret| secret.mount.as_str()).collect();
@@ -273,12 +304,19 @@ pub(super) async fn plan<'p>(
             lines.push((ServerPlanEntry { is_companion: true, ..line }, None));
         }
     }
-    let config_items = stream::iter(items).map(|item| PlannedConfigItem::plan(&kv, item, policy));
+    let now = source.backup.env().clock.now().as_millis() / 1000;
+    let config_items =
+        stream::iter(items).map(|item| PlannedConfigItem::plan(&kv, item, policy, now));
     let config_items: Vec<_> = config_items.buffered(CALLS_AT_ONCE).try_collect().await?;
     lines.extend(chosen.damaged.into_iter().map(|line| (line, None)));
     if secrets.is_empty() && lines.is_empty() && config_items.is_empty() {
         if let Some(line) = skipped.first() {
             return Err(unsupported::error(line));
+        }
+        if let Some(message) = chosen.unsearched.filter(|_| unnamed.is_empty()) {
+            let remedy = "pass those keys, or select other paths";
+            return Err(refusal(Code::KeyMissing, format!("no item matches; {message}"), remedy)
+                .with_flags());
         }
         if let Some(warning) = chosen.warning.filter(|_| unnamed.is_empty()) {
             let message = format!("no intact item matches; {warning}");
@@ -306,6 +344,7 @@ pub(super) async fn plan<'p>(
         secrets,
         config_items,
         warning: chosen.warning,
+        unsearched: chosen.unsearched,
     })
 }
 
@@ -521,7 +560,7 @@ impl TargetRestore for VaultSecretsRestore<'_> {
     }
 
     fn warnings(&self) -> Vec<String> {
-        self.warning.iter().cloned().collect()
+        self.warning.iter().chain(&self.unsearched).cloned().collect()
     }
 
     fn logs_writes(&self) -> bool {
@@ -625,6 +664,7 @@ impl TargetRestore for VaultSecretsRestore<'_> {
             Ok(TargetReport {
                 compared: compared.iter().filter(|(_, is_compared)| *is_compared).count() as u64,
                 bytes_written: written.map(|line| line.bytes).sum(),
+                notes: self.unsearched.iter().cloned().collect(),
                 items: mounts
                     .into_iter()
                     .chain(compared.into_iter().map(|(item, _)| item))

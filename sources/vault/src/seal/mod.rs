@@ -39,15 +39,23 @@ pub enum SealAccess {
         /// restore, they describe the target instead.
         uses_client_variables: bool,
     },
-    /// The key file of OpenBao's static seal.
-    Key(PathBuf),
+    /// The key files of OpenBao's static seal. After a rotation, a snapshot may need two.
+    Keys(Vec<PathBuf>),
     /// A program and its arguments, which decrypt standard input to standard output.
     Command(Vec<String>),
 }
 
+/// The value of `seal_key`.
+#[derive(serde::Deserialize)]
+#[serde(untagged, expecting = "expected a file or a list of files")]
+pub(crate) enum SealKeyFiles {
+    One(PathBuf),
+    Several(Vec<PathBuf>),
+}
+
 enum LoadedSealKey {
     Transit(Box<TransitSeal>),
-    Static(Plaintext),
+    Static(Vec<Plaintext>),
     Command(Vec<String>),
 }
 
@@ -55,20 +63,28 @@ impl SealAccess {
     /// Validates the seal settings of a source, reporting problems to `table`.
     pub(crate) fn checked(
         config: Option<PathBuf>,
-        key: Option<PathBuf>,
+        keys: Option<SealKeyFiles>,
         command: Option<Vec<String>>,
         table: &mut SourceTable<'_>,
     ) -> Option<Self> {
         if command.as_ref().is_some_and(Vec::is_empty) {
             table.problem("seal_command", "set this to a program and its arguments");
         }
-        let [config, key] = [config, key].map(|path| Some(table.base.join(path?)));
-        let config = config.map(|file| Self::Config { file, uses_client_variables: true });
+        let keys = keys.map(|keys| match keys {
+            SealKeyFiles::One(file) => vec![file],
+            SealKeyFiles::Several(files) => files,
+        });
+        if keys.as_ref().is_some_and(Vec::is_empty) {
+            table.problem("seal_key", "set this to a file, or to a list of files");
+        }
+        let keys = keys.map(|files| files.iter().map(|file| table.base.join(file)).collect());
+        let config = config
+            .map(|file| Self::Config { file: table.base.join(file), uses_client_variables: true });
         let mut given =
-            config.into_iter().chain(key.map(Self::Key)).chain(command.map(Self::Command));
+            config.into_iter().chain(keys.map(Self::Keys)).chain(command.map(Self::Command));
         let first = given.next();
         if let Some(second) = given.next() {
-            let name = if matches!(second, Self::Key(_)) { "seal_key" } else { "seal_command" };
+            let name = if matches!(second, Self::Keys(_)) { "seal_key" } else { "seal_command" };
             table.problem(name, "set only one of `seal_config`, `seal_key` and `seal_command`");
         }
         first
@@ -78,7 +94,7 @@ impl SealAccess {
     pub(crate) fn record_settings(&self, settings_hash: &mut SettingsFingerprint) {
         match self {
             Self::Config { file, .. } => settings_hash.add("seal_config", file),
-            Self::Key(file) => settings_hash.add("seal_key", file),
+            Self::Keys(files) => files.iter().for_each(|file| settings_hash.add("seal_key", file)),
             Self::Command(args) => {
                 args.iter().for_each(|arg| settings_hash.add("seal_command", arg));
             }
@@ -91,7 +107,9 @@ impl SealAccess {
             Self::Config { file, uses_client_variables } => {
                 LoadedSealKey::Transit(Box::new(TransitSeal::read(file, *uses_client_variables)?))
             }
-            Self::Key(file) => LoadedSealKey::Static(read_static_key(file)?),
+            Self::Keys(files) => LoadedSealKey::Static(
+                files.iter().map(|file| read_static_key(file)).collect::<Result<_, _>>()?,
+            ),
             Self::Command(args) => LoadedSealKey::Command(args.clone()),
         }))
     }
@@ -121,7 +139,9 @@ impl SealKey for LoadedSealKey {
             (Self::Transit(transit), "transit") => {
                 wait_for(transit.decrypt(value.kms_ciphertext())).map(Some)
             }
-            (Self::Static(key), "static") => Ok(value.decrypt_with(key)),
+            (Self::Static(keys), "static") => {
+                Ok(keys.iter().find_map(|key| value.decrypt_with(key)))
+            }
             (Self::Command(args), kind) if kind != "static" => {
                 let output = wait_for(run_command(args, seal, value))?;
                 Ok(if value.is_envelope() { value.decrypt_with(&output) } else { Some(output) })

@@ -31,10 +31,6 @@ pub(crate) struct TransitSeal {
     path: String,
 }
 
-fn variable(name: &str) -> Option<String> {
-    std::env::var(name).ok().filter(|value| !value.is_empty())
-}
-
 fn is_true(value: &str) -> bool {
     ["1", "t", "true"].contains(&value.to_ascii_lowercase().as_str())
 }
@@ -57,7 +53,12 @@ impl TransitSeal {
         let stanza = stanzas.into_iter().filter(|of| of.kind == "transit").min_by_key(is_disabled);
         let stanza = stanza.ok_or_else(|| invalid(&"it has no `seal \"transit\"` stanza"))?;
 
-        Self::of(&stanza, &variable, uses_client_variables).map_err(|error| invalid(&error))
+        let conflict = std::cell::OnceCell::new();
+        let variable = |name: &str| {
+            crate::client_variable(name).map_err(|error| conflict.set(error)).unwrap_or_default()
+        };
+        let seal = Self::of(&stanza, &variable, uses_client_variables);
+        conflict.get().map_or(seal.map_err(|error| invalid(&error)), |error| Err(invalid(error)))
     }
 
     /// Combines a stanza with the environment, with the same precedence as Vault.
@@ -69,7 +70,7 @@ impl TransitSeal {
         let own = |name: &str| {
             stanza.settings.get(name).map(|text| text.to_string()).filter(|text| !text.is_empty())
         };
-        let client = |name: &str| variable(name).filter(|_| uses_client_variables);
+        let client = |name: &str| uses_client_variables.then(|| variable(name)).flatten();
         let setting = |name: &str, default: &str| own(name).or_else(|| client(default));
         let missing = |name: &str| ServerError::Config(format!("{name} is not set"));
         let required = |name: &str| {
@@ -80,12 +81,13 @@ impl TransitSeal {
                 .ok_or_else(|| missing(name))
         };
         let (mount, key) = (required("mount_path")?, required("key_name")?);
-        let token = variable("VAULT_TRANSIT_SEAL_TOKEN").or(setting("token", "VAULT_TOKEN"));
-        let ca = own("tls_ca_cert").or(own("tls_ca_path")).or(client("VAULT_CACERT"));
+        let token =
+            variable("VAULT_TRANSIT_SEAL_TOKEN").or_else(|| setting("token", "VAULT_TOKEN"));
+        let ca = own("tls_ca_cert").or(own("tls_ca_path")).or_else(|| client("VAULT_CACERT"));
         let ca = match (ca, client("VAULT_CACERT_BYTES")) {
             (None, Some(certificates)) => Some(certificates),
             (path, _) => {
-                let path = path.or(client("VAULT_CAPATH"));
+                let path = path.or_else(|| client("VAULT_CAPATH"));
                 path.map(|path| read_certificates(Path::new(&path))).transpose()?
             }
         };
@@ -159,9 +161,16 @@ impl TransitSeal {
 fn resolve_token(text: Token) -> Result<Token, ServerError> {
     match text.split_once("://") {
         Some(("file", path)) => read_token(Path::new(path)),
-        Some(("env", name)) => variable(name).map(Zeroizing::new).ok_or_else(|| {
-            ServerError::Config(format!("the token's variable {} is not set", escape::plain(name)))
-        }),
+        Some(("env", name)) => std::env::var(name)
+            .ok()
+            .filter(|value| !value.is_empty())
+            .map(Zeroizing::new)
+            .ok_or_else(|| {
+                ServerError::Config(format!(
+                    "the token's variable {} is not set",
+                    escape::plain(name)
+                ))
+            }),
         _ => Ok(text),
     }
 }

@@ -18,9 +18,9 @@ pub(crate) struct SealArgs {
     /// snapshots
     #[arg(long, value_name = "FILE")]
     seal_config: Option<PathBuf>,
-    /// File with the key of OpenBao's static seal
+    /// File with the key of OpenBao's static seal; after a rotation, repeat it for both keys
     #[arg(long, value_name = "FILE")]
-    seal_key: Option<PathBuf>,
+    seal_key: Vec<PathBuf>,
     /// Shell command that decrypts its standard input with the Vault's KMS key
     #[arg(long, value_name = "COMMAND")]
     seal_command: Option<String>,
@@ -40,13 +40,14 @@ impl SealArgs {
         Ok(context)
     }
 
-    /// Returns the flag that was passed, and its value.
-    pub(crate) fn flag(&self) -> Option<(&'static str, String)> {
+    /// Returns the flags that were passed, each with its value.
+    pub(crate) fn flags(&self) -> Vec<(&'static str, String)> {
         let text = |file: &PathBuf| file.display().to_string();
-        let config = self.seal_config.as_ref().map(|file| ("--seal-config", text(file)));
+        let config = self.seal_config.iter().map(|file| ("--seal-config", text(file)));
         config
-            .or(self.seal_key.as_ref().map(|file| ("--seal-key", text(file))))
-            .or(self.seal_command.clone().map(|line| ("--seal-command", line)))
+            .chain(self.seal_key.iter().map(|file| ("--seal-key", text(file))))
+            .chain(self.seal_command.clone().map(|line| ("--seal-command", line)))
+            .collect()
     }
 
     /// Appends the flag that was passed to the suggested `commands` that restore into Vault. Returns
@@ -55,10 +56,12 @@ impl SealArgs {
         &self,
         commands: impl Iterator<Item = &'a mut String>,
     ) -> Option<&'static str> {
-        let (flag, value) = self.flag()?;
-        let mut unused = Some(flag);
+        let flags = self.flags();
+        let mut unused = Some(flags.first()?.0);
         for command in commands.filter(|command| command.split(' ').any(|it| it == "--to-vault")) {
-            command.push_str(&format!(" {flag} {}", client::shell::quoted(&value)));
+            for (flag, value) in &flags {
+                command.push_str(&format!(" {flag} {}", client::shell::quoted(value)));
+            }
             unused = None;
         }
         unused
@@ -71,7 +74,7 @@ impl SealArgs {
         let config = self.seal_config.clone();
         let access = config
             .map(|file| SealAccess::Config { file, uses_client_variables })
-            .or(self.seal_key.clone().map(SealAccess::Key))
+            .or((!self.seal_key.is_empty()).then(|| SealAccess::Keys(self.seal_key.clone())))
             .or(self.seal_command.clone().map(in_shell));
         let key = access.as_ref().map(SealAccess::load).transpose();
         key.map_err(|error| Error::new(error.code, error.message).with_remedy(error.remedy))

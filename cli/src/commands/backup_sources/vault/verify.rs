@@ -87,7 +87,7 @@ pub(super) fn run(VerifyArgs { file, keys }: &VerifyArgs, context: &Context) -> 
         .map_err(decrypt_error(file))?;
     if let Some(opened) = opened.as_ref().filter(|it| !it.catalog.damaged.is_empty()) {
         return Err(Error::new(Code::Damaged, damage_message(file, &opened.catalog.damaged))
-            .with_remedy("the other entries can be read and restored; take the damaged ones from an earlier snapshot"));
+            .with_remedy(vault_format::vault::DamagedEntry::startup_advice(&opened.catalog.damaged).unwrap_or("the other entries can be read and restored; take the damaged ones from an earlier snapshot")));
     }
     let reason = match &opened {
         Some(opened) => (opened.catalog.unopened > 0)

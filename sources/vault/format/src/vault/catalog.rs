@@ -5,17 +5,19 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
+use proto_types::Code;
 use serde_json::value::RawValue;
 
 use super::barrier::{SealWrappedValue, VaultPlaintext};
 use super::config_item::{ConfigItem, ConfigItemReader};
-use super::damage::DamagedEntry;
+use super::damage::{DamagedEntry, UNSEAL_KEY_COPY};
 use super::inventory::VaultInventory;
 use super::keys::{UnsealKeySet, UnsealKeyShare};
 use super::kv;
-use super::metadata::VaultOutline;
+use super::metadata::{VaultOutline, VaultSealConfig};
 use super::mounts::{self, VaultMount, split_namespace};
 use super::namespaces::NamespaceBarriers;
+use super::seal_key::SealError;
 use super::secret::{KvSecret, KvSecretVersion, KvVersionState};
 use super::tokens::VaultTokens;
 use super::unseal::{UnsealOutcome, VaultDecryptError};
@@ -45,6 +47,10 @@ pub struct VaultCatalog {
     pub tokens: VaultTokens,
     /// Paths of the namespaces that have their own seal, and whose keys were not provided.
     pub sealed_namespaces: Vec<String>,
+    /// The seals of the namespaces that have their own, by path.
+    pub namespace_seals: BTreeMap<String, VaultSealConfig>,
+    /// The plugin of each database connection, by API path.
+    pub database_plugins: BTreeMap<String, String>,
     /// Log files of the file audit devices.
     pub audit_files: Vec<String>,
     /// Terms of the barrier's keys.
@@ -125,6 +131,16 @@ impl VaultOutline {
             }
             .is_none_or(|sums| lines(&sums) != lines(&archive.sums))
         {
+            if let Some(id) = self
+                .checksums_key_id()
+                .filter(|id| key.is_none() && self.seal.key_id.as_ref() != Some(id))
+            {
+                let message = format!("its checksums also require the newer seal key {id}");
+                let remedy = "provide both the previous and the current seal key: repeat --seal-key, or \
+                              list both in `seal_key`";
+                let failure = SealError::new(Code::WrongKey, message, remedy);
+                return Err(VaultDecryptError::Seal { seal: self.seal.clone(), failure });
+            }
             let what = "SHA256SUMS.sealed does not match the archive members, or was encrypted with a \
                  different key than the state";
             return Err(ArchiveError::Damaged(what).into());
@@ -152,6 +168,9 @@ impl VaultOutline {
             Ok(())
         })?;
         let (mut catalog, inventory, salts) = reading.finish();
+        // With auto-unseal, the server never reads this entry.
+        catalog.damaged.retain(|entry| self.seal.is_shamir() || entry.key != UNSEAL_KEY_COPY);
+        catalog.namespace_seals.clone_from(&barrier.seals);
         catalog.terms = barrier.terms();
         catalog.sealed_namespaces.clone_from(&barrier.sealed);
         Ok(DecryptedVault {
@@ -226,7 +245,8 @@ impl VaultCatalogBuilder {
             inventory.add_setting(key, plain);
         }
         self.catalog.tokens.add(key, plain);
-        let VaultCatalog { mounts, secrets, opened, cluster_id, .. } = &mut self.catalog;
+        let VaultCatalog { mounts, secrets, opened, cluster_id, database_plugins, .. } =
+            &mut self.catalog;
         *opened += 1;
         if key == CLUSTER {
             let info: serde_json::Value = serde_json::from_slice(plain).unwrap_or_default();
@@ -236,6 +256,11 @@ impl VaultCatalogBuilder {
         let mount = &mut mounts[at];
         mount.entries += 1;
         self.config_items.add(mount, name, plain);
+        if mount.engine == "database" && name.starts_with("config/") {
+            let config: serde_json::Value = serde_json::from_slice(plain).unwrap_or_default();
+            let plugin = config["plugin_name"].as_str().map(str::to_owned);
+            database_plugins.extend(plugin.map(|plugin| (format!("{}{name}", mount.path), plugin)));
+        }
         match (mount.kv_version, name.strip_prefix(&mount.inner)) {
             (None, _) => {
                 mount.mark = fingerprint_parts(&[&mount.mark, name.as_bytes(), plain]);

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::identity::IdentityStore;
 use super::mounts::VaultMount;
-use super::roles;
+use super::{policy, roles, tokens};
 use crate::{ContentFingerprint, fingerprint_parts};
 
 /// The fields of a configuration item, by name.
@@ -64,6 +64,9 @@ pub struct ConfigItem {
     pub member_of: BTreeSet<String>,
     /// The reason that the item cannot be restored individually.
     pub unsupported: Option<String>,
+    /// Whether this is an immutable policy, which the server rewrites when it starts.
+    #[serde(default)]
+    pub is_built_in: bool,
 }
 
 impl ConfigItem {
@@ -77,6 +80,7 @@ impl ConfigItem {
             fields,
             member_of: BTreeSet::new(),
             unsupported: None,
+            is_built_in: false,
         }
     }
 
@@ -95,6 +99,12 @@ impl ConfigItem {
             ConfigItemKind::Role => format!("{} role", self.engine),
             kind => format!("identity {}", kind.as_str()),
         }
+    }
+
+    /// Returns the Unix time at which OpenBao deletes a policy.
+    pub fn expires(&self) -> Option<u64> {
+        let time = self.fields.get("expiration").filter(|_| self.kind == ConfigItemKind::Policy);
+        tokens::expiry(time?.as_str()?)
     }
 
     /// Returns a fingerprint of the ID and the fields that are set.
@@ -116,12 +126,18 @@ pub fn is_unset(value: &Value) -> bool {
     }
 }
 
+/// Returns the value that is equivalent to omitting a field. Only OpenBao has `callback_mode`.
+pub fn omitted_value(name: &str) -> Value {
+    if name == "callback_mode" { "client".into() } else { Value::Null }
+}
+
 /// Describes the differences as lines that start with `-` (old), `+` (new), `~` (hidden) or `@`
 /// (location). An AppRole's role ID is a credential and is never shown.
 pub fn config_changes(old: &ConfigFields, new: &ConfigFields) -> Vec<String> {
     let mut lines = Vec::new();
     for name in old.keys().chain(new.keys()).collect::<BTreeSet<_>>() {
-        let values = [old, new].map(|fields| fields.get(name).filter(|value| !is_unset(value)));
+        let is_set = |value: &&Value| !is_unset(value) && **value != omitted_value(name);
+        let values = [old, new].map(|fields| fields.get(name).filter(is_set));
         match name.as_str() {
             _ if values[0] == values[1] => {}
             "role_id" => lines.push("~ role_id: differs (hidden)".to_owned()),
@@ -170,7 +186,7 @@ impl ConfigItemReader {
         let (path, kind, item) = match mount.engine.trim_start_matches("ns_") {
             "system" => {
                 let path = format!("{}policies/acl/{name}", mount.path);
-                (path, ConfigItemKind::Policy, policy(mount, plain))
+                (path, ConfigItemKind::Policy, policy::decode(mount, name, plain))
             }
             "identity" => {
                 let store = self.identities.entry(mount.path.clone()).or_default();
@@ -196,14 +212,4 @@ impl ConfigItemReader {
         }
         self.items
     }
-}
-
-fn policy(mount: &VaultMount, plain: &[u8]) -> Option<ConfigItem> {
-    let stored: Value = serde_json::from_slice(plain).ok()?;
-    let fields = [("policy".to_owned(), stored["Raw"].as_str()?.into())].into();
-    // OpenBao stores the year 1 for a policy that does not expire.
-    let expires = stored["Expiration"].as_str().is_some_and(|time| !time.starts_with("0001-"));
-    let unsupported = (expires || stored["CASRequired"] == true)
-        .then(|| "the policy expires or requires check-and-set".to_owned());
-    Some(ConfigItem { unsupported, ..ConfigItem::new(ConfigItemKind::Policy, mount, fields) })
 }

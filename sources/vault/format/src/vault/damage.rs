@@ -3,14 +3,20 @@
 use super::inventory::api_name;
 use super::mounts::{VaultMount, split_namespace};
 
+/// The copy of the combined unseal key, which a server with Shamir keys reads when it becomes active.
+pub(super) const UNSEAL_KEY_COPY: &str = "core/shamir-kek";
+
 /// Prefixes of the entries without which Vault does not unseal, or accepts no token.
-const NEEDED_AT_STARTUP: [&str; 12] = [
+const NEEDED_AT_STARTUP: [&str; 15] = [
+    UNSEAL_KEY_COPY,
     "core/audit",
     "core/auth",
     "core/index-header-hmac-key",
     "core/local-",
+    "core/master",
     "core/mounts",
     "core/namespaces",
+    "core/root-key",
     "core/versions/",
     "core/wrapping/",
     "sys/config/cors",
@@ -60,6 +66,32 @@ impl DamagedEntry {
         });
         let mount = place.map(|(mount, _)| mount.path.clone());
         Self { key: key.to_owned(), mount, path, version: None, prevents_startup }
+    }
+
+    /// Returns whether this is the entry that OpenBao damages when the unseal keys of a namespace
+    /// are rotated. It holds no user data, and rotating the root's unseal keys rewrites it.
+    pub fn is_unseal_key_copy(&self) -> bool {
+        self.key == UNSEAL_KEY_COPY
+    }
+
+    /// Returns the advice for a snapshot with which a server cannot start, or `None` if it can.
+    pub fn startup_advice(entries: &[Self]) -> Option<&'static str> {
+        let mut fatal = entries.iter().filter(|entry| entry.prevents_startup).peekable();
+        fatal.peek()?;
+        Some(match fatal.all(Self::is_unseal_key_copy) {
+            true => {
+                "the server that wrote this snapshot has the same damage, and stays sealed after its \
+                 next restart or leader change. If it still runs, repair it now: rotate the root's \
+                 unseal keys with `bao operator rotate-keys`, and take a new backup. Otherwise, \
+                 restore the full state from an earlier backup, and then this backup's secrets with \
+                 --include '**' --on-conflict overwrite"
+            }
+            false => {
+                "the server that wrote this snapshot has the same damage, so do not restart it. \
+                 Restore the full state from an earlier backup, and then this backup's secrets with \
+                 --include '**' --on-conflict overwrite"
+            }
+        })
     }
 
     /// Lists the first entries, and counts the others.

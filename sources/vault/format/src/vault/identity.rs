@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 
-use prost::Message;
+use prost::{Message, encoding};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -12,6 +12,9 @@ use super::config_item::{ConfigItem, ConfigItemKind};
 use super::mounts::VaultMount;
 
 const BUCKET_BYTES_MAX: u64 = 256 << 20;
+/// The highest known field number of an alias.
+const ALIAS_FIELDS: u32 = 14;
+const UNKNOWN_FIELD: &str = "it has a field that this version of strongroom does not know";
 
 /// An alias of an entity or group.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -35,6 +38,25 @@ struct BucketItem {
     id: String,
     #[prost(message, optional, tag = "2")]
     message: Option<prost_types::Any>,
+}
+
+/// Returns whether a message has a field number above `last`, or an alias in the field `aliases` that
+/// has an unknown field. Unset fields are not encoded.
+fn has_unknown_field(mut message: &[u8], last: u32, aliases: u32) -> Option<bool> {
+    while !message.is_empty() {
+        let (number, wire_type) = encoding::decode_key(&mut message).ok()?;
+        let mut value = message;
+        encoding::skip_field(wire_type, number, &mut message, Default::default()).ok()?;
+        if number == aliases {
+            let length = usize::try_from(encoding::decode_varint(&mut value).ok()?).ok()?;
+            if has_unknown_field(value.get(..length)?, ALIAS_FIELDS, 0)? {
+                return Some(true);
+            }
+        } else if number > last {
+            return Some(true);
+        }
+    }
+    Some(false)
 }
 
 #[derive(Message)]
@@ -93,9 +115,17 @@ pub(super) struct IdentityStore {
     entities: BTreeMap<String, StoredEntity>,
     groups: BTreeMap<String, StoredGroup>,
     local_aliases: BTreeMap<String, LocalAliases>,
+    /// The IDs of the entities and groups that have an unknown field.
+    unknown: BTreeSet<String>,
 }
 
-fn unpack<T: Message + Default>(plain: &[u8], into: &mut BTreeMap<String, T>) -> Option<()> {
+/// Adds the items of a bucket. Returns the IDs of those for which [`has_unknown_field`] holds.
+fn unpack<T: Message + Default>(
+    plain: &[u8],
+    into: &mut BTreeMap<String, T>,
+    (last, aliases): (u32, u32),
+) -> Option<Vec<String>> {
+    let mut unknown = Vec::new();
     let mut bytes = Vec::new();
     let bytes = match plain.strip_prefix(b"S") {
         Some(packed) => {
@@ -108,20 +138,23 @@ fn unpack<T: Message + Default>(plain: &[u8], into: &mut BTreeMap<String, T>) ->
     // A `.tmp` item is a cached copy of an entity from another cluster.
     for item in Bucket::decode(bytes).ok()?.items.into_iter().filter(|of| !of.id.ends_with(".tmp"))
     {
-        into.insert(item.id, T::decode(&item.message?.value[..]).ok()?);
+        let message = item.message?.value;
+        unknown.extend(has_unknown_field(&message, last, aliases)?.then(|| item.id.clone()));
+        into.insert(item.id, T::decode(&message[..]).ok()?);
     }
-    Some(())
+    Some(unknown)
 }
 
 impl IdentityStore {
     /// Reads a storage entry. Returns `None` for a bucket that cannot be decoded.
     pub(super) fn add(&mut self, name: &str, plain: &[u8]) -> Option<()> {
-        match name.rsplit_once('/').map(|(folder, _)| folder) {
-            Some("packer/buckets") => unpack(plain, &mut self.entities),
-            Some("packer/group/buckets") => unpack(plain, &mut self.groups),
-            Some("packer/local-aliases/buckets") => unpack(plain, &mut self.local_aliases),
-            _ => Some(()),
-        }
+        let unknown = match name.rsplit_once('/').map(|(folder, _)| folder) {
+            Some("packer/buckets") => unpack(plain, &mut self.entities, (12, 1)),
+            Some("packer/group/buckets") => unpack(plain, &mut self.groups, (13, 11)),
+            Some("packer/local-aliases/buckets") => unpack(plain, &mut self.local_aliases, (1, 1)),
+            _ => Some(Vec::new()),
+        };
+        unknown.map(|ids| self.unknown.extend(ids))
     }
 
     pub(super) fn add_items(
@@ -158,7 +191,9 @@ impl IdentityStore {
                 let mut item = ConfigItem {
                     id: id.to_owned(),
                     member_of: member_of.remove(id).unwrap_or_default(),
-                    unsupported: unsupported.map(str::to_owned),
+                    unsupported: unsupported
+                        .or(self.unknown.contains(id).then_some(UNKNOWN_FIELD))
+                        .map(str::to_owned),
                     ..ConfigItem::new(kind, mount, fields)
                 };
                 let mut path = format!("{}{}/name/{name}", mount.path, kind.as_str());

@@ -62,14 +62,12 @@ const ROUTINE: [(&str, &str); 6] = [
 ];
 
 /// Paths that Vault creates at startup if they are missing, as in a snapshot from an older version.
-const BUILT_IN: [&str; 7] = [
+const BUILT_IN: [&str; 5] = [
     "agent-registry/",
     "identity/oidc/assignment/allow_all",
     "identity/oidc/key/default",
     "identity/oidc/provider/default",
-    "sys/policies/acl/control-group",
     "sys/policies/acl/default-ceiling",
-    "sys/policies/acl/response-wrapping",
 ];
 
 /// A mount, secret, policy or other entry of a Vault.
@@ -238,10 +236,12 @@ impl VaultInventory {
             let settings = serde_json::to_vec(&settings).unwrap_or_default();
             self.add(mount.path.clone(), &format!("{} {kind}", mount.engine), &settings);
         }
-        for (path, item) in &catalog.config_items {
+        for (path, item) in catalog.config_items.iter().filter(|(_, item)| !item.is_built_in) {
             let content = [&item.mark()[..], &[u8::from(item.unsupported.is_some())]].concat();
+            let added = self.add(path.clone(), &item.description(), &content);
+            added.expires = item.expires();
             // The first login of a client creates an entity with a generated name.
-            self.add(path.clone(), &item.description(), &content).is_routine =
+            added.is_routine =
                 item.kind == ConfigItemKind::Entity && path.contains("/name/entity_");
         }
     }

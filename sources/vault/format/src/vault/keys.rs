@@ -13,8 +13,9 @@ use super::barrier::from_base64;
 use super::seal_key::SealKey;
 
 /// Key list fields in the JSON or YAML output of `init` and `rekey`. Each command prints the same
-/// keys in two encodings.
-const LISTS: [&str; 4] = ["unseal_keys_hex", "keys", "unseal_keys_b64", "keys_base64"];
+/// keys in two encodings. The last field is that of `bao namespace create`.
+const LISTS: [&str; 5] =
+    ["unseal_keys_hex", "keys", "unseal_keys_b64", "keys_base64", "key_shares"];
 const RECOVERY_LISTS: [&str; 4] =
     ["recovery_keys_hex", "recovery_keys", "recovery_keys_b64", "recovery_keys_base64"];
 
@@ -108,7 +109,8 @@ impl UnsealKeySet {
             split_label(line)
                 .is_some_and(|(label, _)| label.contains("unseal") || label.contains("recovery"))
         };
-        if word.starts_with('{') || word.lines().any(is_key_line) {
+        let is_list = name.split('.').next().is_some_and(|stem| stem.ends_with("unseal-keys"));
+        if word.starts_with('{') || is_list || word.lines().any(is_key_line) {
             // The whole output of `init`, a file of variables, or unrelated JSON.
             return match self.add_file(&place, value) {
                 Err(UnsealKeyParseError::None(_)) => Ok(()),

@@ -143,6 +143,12 @@ impl VaultOutline {
         SealWrappedValue::decode(sealed).ok()?.key_id().map(str::to_owned)
     }
 
+    /// Returns whether OpenBao wrote the snapshot. It stores one entry per mount, which Vault does
+    /// not read.
+    pub fn is_from_openbao(&self) -> bool {
+        self.core.keys().any(|key| key.starts_with("core/mounts/"))
+    }
+
     /// Returns the generation, abbreviated for display.
     pub fn short_generation(&self) -> &str {
         &self.generation[..12]

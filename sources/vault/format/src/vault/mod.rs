@@ -16,6 +16,7 @@ mod kv;
 mod metadata;
 mod mounts;
 mod namespaces;
+mod policy;
 mod roles;
 mod seal_key;
 mod secret;
@@ -25,7 +26,9 @@ mod unseal;
 pub use barrier::SealWrappedValue;
 pub use catalog::{DecryptedVault, VaultCatalog};
 pub use changes::{FieldChange, changes, field_changes, is_same};
-pub use config_item::{ConfigFields, ConfigItem, ConfigItemKind, config_changes, is_unset};
+pub use config_item::{
+    ConfigFields, ConfigItem, ConfigItemKind, config_changes, is_unset, omitted_value,
+};
 pub use damage::DamagedEntry;
 pub use identity::IdentityAlias;
 pub use inventory::{
@@ -34,6 +37,7 @@ pub use inventory::{
 pub use keys::{UnsealKeyParseError, UnsealKeySet, UnsealKeyShare};
 pub use metadata::{VaultOutline, VaultSealConfig};
 pub use mounts::VaultMount;
+pub use policy::normalize_policy;
 pub use roles::normalize_role;
 pub use seal_key::{SealError, SealKey};
 pub use secret::{KvSecret, KvSecretVersion, KvSettings, KvVersionState};

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 
 use super::barrier::{Barrier, VaultPlaintext};
+use super::damage::UNSEAL_KEY_COPY;
 use super::keys::{UnsealKeySet, UnsealKeyShare};
 use super::metadata::VaultSealConfig;
 use super::mounts::{self, split_namespace};
@@ -34,6 +35,8 @@ pub(super) struct NamespaceBarriers {
     pub(super) namespaces: Vec<Namespace>,
     /// Paths of the namespaces that the provided keys do not unseal.
     pub(super) sealed: Vec<String>,
+    /// The seals of the namespaces that have their own, by path.
+    pub(super) seals: BTreeMap<String, VaultSealConfig>,
     /// The provided keys that unseal a namespace.
     pub(super) shares: Vec<UnsealKeyShare>,
 }
@@ -53,6 +56,7 @@ impl NamespaceBarriers {
             has_namespace_seals: core.keys().any(is_namespace_seal),
             namespaces: Vec::new(),
             sealed: Vec::new(),
+            seals: BTreeMap::new(),
             shares: Vec::new(),
         };
         let mut parents = vec![(String::new(), 0)];
@@ -66,7 +70,7 @@ impl NamespaceBarriers {
                 let Ok(namespace) = mounts::json::<Namespace>(&record) else { continue };
                 let prefix = format!("namespaces/{}/", namespace.uuid);
                 let barrier = match core.contains_key(&format!("{prefix}{SEAL_CONFIG}")) {
-                    true => all.add_barrier(core, &prefix, keys)?,
+                    true => all.add_barrier(core, (&prefix, &namespace.path), keys)?,
                     false => Some(inherited),
                 };
                 match barrier {
@@ -88,7 +92,7 @@ impl NamespaceBarriers {
     fn add_barrier(
         &mut self,
         core: &BTreeMap<String, Vec<u8>>,
-        prefix: &str,
+        (prefix, path): (&str, &str),
         keys: &UnsealKeySet,
     ) -> Result<Option<usize>, ArchiveError> {
         // An ancestor's barrier encrypts the seal configuration.
@@ -96,6 +100,7 @@ impl NamespaceBarriers {
         let config = self.barriers.iter().find_map(|barrier| barrier.open(&key, core.get(&key)?));
         let seal = config.and_then(|text| serde_json::from_slice::<VaultSealConfig>(&text).ok());
         let Some(seal) = seal.filter(VaultSealConfig::is_shamir) else { return Ok(None) };
+        self.seals.insert(path.to_owned(), seal.clone());
         match (SealedKeyring { core, prefix, seal: &seal, generation: "" }).unseal(keys) {
             Ok(outcome) => {
                 self.barriers.push(outcome.barrier);
@@ -130,7 +135,10 @@ impl NamespaceBarriers {
         // Consul's UI stores a folder as an empty key.
         if [KEYRING, SEAL_CONFIG].contains(&name) || name.ends_with('/') && value.is_empty() {
             false
-        } else if is_in(&["logical/", "auth/", NAMESPACES]) || is_in(&TABLES) {
+        } else if is_in(&["logical/", "auth/", NAMESPACES])
+            || is_in(&TABLES)
+            || key == UNSEAL_KEY_COPY
+        {
             true
         } else if is_in(&["sys/"]) {
             // Unlike a header, this test also detects ciphertext whose first bytes are damaged.

@@ -142,7 +142,8 @@ impl VaultOutline {
             failure: SealError::new(
                 Code::WrongKey,
                 "the provided seal key does not decrypt it",
-                "use the seal key that was in use when the snapshot was taken. A seal command must \
+                "use the seal key that was in use when the snapshot was taken, and the previous one \
+                 too if it was rotated. A seal command must \
                  print only the plaintext, as raw bytes or base64",
             ),
         })?;

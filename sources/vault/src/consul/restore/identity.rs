@@ -6,25 +6,15 @@ use std::collections::BTreeSet;
 use backup::restore::RestoreError;
 use proto_types::Code;
 use serde::Deserialize;
-use source_http::{ServerClient, ServerError, Token, blocking, refusal, unusable_snapshot};
+use source_http::{ServerError, blocking, refusal, unusable_snapshot};
 use vault_format::Snapshot;
-use vault_format::consul::{ANONYMOUS_TOKEN, ConsulCatalog};
+use vault_format::consul::ConsulCatalog;
 
 use super::super::keys::FOLDER;
 use super::{ConsulConnection, keys};
 
 /// Number of keys that are compared with a cluster that has no ACLs.
 const SAMPLES: usize = 15;
-
-/// Returns when the cluster's ACL system was created, without sending it a secret. See
-/// [`ConsulCatalog::acl_created`].
-pub(super) async fn acl_created(server: &ServerClient) -> Result<Option<i128>, ServerError> {
-    let anonymous = Token::new(ANONYMOUS_TOKEN.to_owned());
-    let answer = server.get("acl/token/self", Some(&anonymous)).await?;
-    let token: serde_json::Value = answer.json().unwrap_or_default();
-    let time = token["CreateTime"].as_str().and_then(|time| time.parse::<jiff::Timestamp>().ok());
-    Ok(time.map(jiff::Timestamp::as_nanosecond))
-}
 
 /// Returns the nodes that the token may see.
 pub(super) async fn live_nodes(consul: &ConsulConnection) -> Result<ConsulCatalog, ServerError> {

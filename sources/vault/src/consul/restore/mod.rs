@@ -93,9 +93,11 @@ impl ConsulTarget {
         let backup_tokens: Vec<Token> =
             bootstrap.into_iter().chain(source.token().await?).collect();
         let mut token = self.token.clone();
-        let backed_up = catalog.and_then(|catalog| catalog.acl_created);
+        let backed_up = catalog
+            .and_then(|catalog| catalog.acl_created)
+            .or(source.origin.acl_created.map(i128::from));
         let has_backed_up_acls =
-            backed_up.is_some() && identity::acl_created(&server).await? == backed_up;
+            backed_up.is_some() && snapshot::acl_created(&server).await? == backed_up;
         // A safety file has the tokens that its restore used with the server at its address.
         let is_undo = source.backup.is_safety_file()
             && source.origin.consul.iter().any(|it| it.address == server.address());

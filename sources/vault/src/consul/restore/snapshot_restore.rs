@@ -12,8 +12,8 @@ use backup::restore::{
 use http::Method;
 use proto_types::Code;
 use source_http::{
-    BackedUpSource, ServerError, ServerPlanEntry, SnapshotAttemptError, SnapshotRetryPolicy, Token,
-    blocking, unusable_snapshot,
+    BackedUpSource, ServerError, ServerPlanEntry, SnapshotAttemptError, SnapshotOrigin,
+    SnapshotRetryPolicy, Token, blocking, unusable_snapshot,
 };
 use vault_format::consul::ConsulCatalog;
 use vault_format::{ArchiveError, ContentFingerprint, Product, Snapshot};
@@ -85,6 +85,8 @@ pub(super) struct ConsulSnapshotRestore<'p> {
     extras: Vec<ExtraItem>,
     /// The auth methods that the backup stores beside its snapshot, and the live ones.
     auth_methods: [AuthMethods; 2],
+    /// The reason why the live auth methods are unknown.
+    unread: Option<ServerError>,
     /// The auth methods that could not be recreated.
     failures: Vec<(String, ServerError)>,
 }
@@ -120,7 +122,10 @@ pub(super) async fn plan(
     }
     let saved = source.file(auth_methods::FILE).await?;
     let saved: Option<AuthMethods> = saved.and_then(|bytes| serde_json::from_slice(&bytes).ok());
-    let live = AuthMethods::fetch(&consul.server, consul.token.as_ref()).await?;
+    let (live, unread) = match AuthMethods::fetch(&consul.server, consul.token.as_ref()).await {
+        Ok(live) => (live, None),
+        Err(error) => (AuthMethods::default(), Some(error)),
+    };
     // The two forms have different fingerprints, so the API's is used if both sides have it.
     backup.marks.extend(saved.iter().flat_map(AuthMethods::marks));
     for (path, mark) in live.marks() {
@@ -176,6 +181,7 @@ pub(super) async fn plan(
         objects,
         extras,
         auth_methods,
+        unread,
         failures,
     })
 }
@@ -213,7 +219,9 @@ impl TargetRestore for ConsulSnapshotRestore<'_> {
         if matches!(self.line.action, RestoreAction::Unchanged | RestoreAction::Skip) {
             return Vec::new();
         }
-        let mut warnings = Vec::new();
+        let mut warnings = Vec::from_iter(self.unread.iter().map(|error| {
+            format!("cannot read the live ACL auth methods, so the plan and the safety file may omit them: {error}")
+        }));
         let is_revived = |it: &&ServerPlanEntry| {
             it.action == RestoreAction::Create && it.path.starts_with("acl/token/")
         };
@@ -272,11 +280,12 @@ impl TargetRestore for ConsulSnapshotRestore<'_> {
             if !self.line.action.writes() {
                 return Ok(None);
             }
-            let (endpoints, snapshot) =
-                (vec![self.consul.server.endpoint.clone()], self.before.snapshot.clone());
-            let mut taken = source::items(SafetyFile::SOURCE, endpoints, snapshot, Vec::new())
-                .await
-                .map_err(unusable_snapshot)?;
+            let consul = vec![self.consul.server.endpoint.clone()];
+            let origin = SnapshotOrigin { consul, ..SnapshotOrigin::default() };
+            let mut taken =
+                source::items(SafetyFile::SOURCE, origin, self.before.snapshot.clone(), Vec::new())
+                    .await
+                    .map_err(unusable_snapshot)?;
             self.auth_methods[1].add_to(&mut taken);
             // An undo has to log in to the restored state.
             if let Some(token) = self.backup.token.as_ref().or(self.consul.backup_tokens.first()) {

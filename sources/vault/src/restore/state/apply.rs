@@ -8,14 +8,16 @@ use backup::restore::{RestoreAction, RestoreError};
 use http::Method;
 use proto_types::Code;
 use source_http::{
-    ServerError, SnapshotAttemptError, SnapshotRetryPolicy, Token, refusal, resumable,
+    ServerClient, ServerError, SnapshotAttemptError, SnapshotRetryPolicy, Token, refusal, resumable,
 };
 
+use super::marker::ReloadMarker;
+use super::service::ClusterNodes;
 use super::{FullVaultRestore, InitialVaultState, SETTLE_TIMEOUT};
 use crate::api::{Canary, FORCE, SNAPSHOT, VaultEndpoints, root_token};
 use crate::key_file::KeyFile;
 use crate::restore::nodes::{self, NodeWait, PAUSE};
-use crate::restore::preflight::{self, READ_TIMEOUT_REMEDY};
+use crate::restore::preflight::{self, InspectedSnapshot, READ_TIMEOUT_REMEDY};
 use crate::restore::private_file::PendingKeyFile;
 
 /// How long to wait for a sealed Vault to unseal. The right keys may not be available.
@@ -81,6 +83,7 @@ impl FullVaultRestore<'_> {
             Ok(canary) => canary,
             Err(error) => return Err(self.fail_before_upload(error.into()).await),
         };
+        let marker = self.mark_standbys(&active.server, token).await;
         let mut sent = Err(ServerError::Config("no snapshot endpoint is available".to_owned()));
         for path in paths {
             let request = active.server.request(Method::POST, path, Some(token));
@@ -97,7 +100,12 @@ impl FullVaultRestore<'_> {
         }
         match sent {
             Ok(path) => self.sent_to = Some(path),
-            Err(error) => return Err(self.handle_failed_upload(error, canary).await),
+            Err(error) => {
+                if let Some(marker) = marker {
+                    marker.remove(&active.server, token).await;
+                }
+                return Err(self.handle_failed_upload(error, canary).await);
+            }
         }
         let began = Instant::now();
         while match &canary {
@@ -107,6 +115,25 @@ impl FullVaultRestore<'_> {
             tokio::time::sleep(PAUSE).await;
         }
         Ok(())
+    }
+
+    /// Adds the marker if OpenBao has running standbys.
+    async fn mark_standbys(
+        &mut self,
+        active: &ServerClient,
+        token: &Token,
+    ) -> Option<ReloadMarker> {
+        let members = self.live().map(InspectedSnapshot::members).unwrap_or_default();
+        let unsealed = self.nodes.iter().filter(|node| !node.seal_status.sealed).count();
+        if !self.is_openbao() || members.len().max(unsealed) < 2 {
+            return None;
+        }
+        self.marked_standbys = Some(false);
+        let marker = ReloadMarker::add(active, token).await?;
+        let nodes =
+            ClusterNodes::discover(&self.connection.nodes, &self.nodes, &members, token).await;
+        self.marked_standbys = Some(marker.reaches(&nodes.reachable, token).await);
+        Some(marker)
     }
 
     /// Puts the unsealer's previous keys back if Vault still needs them. Returns whether that

@@ -15,16 +15,13 @@ pub(super) const REGAIN_ACCESS: &str =
 
 /// Refuses a snapshot with which Vault would not start.
 pub(super) fn require_startable(backup: &InspectedSnapshot) -> Result<(), RestoreError> {
+    let Some(remedy) = DamagedEntry::startup_advice(backup.damaged()) else { return Ok(()) };
     let fatal = DamagedEntry::list(backup.damaged().iter().filter(|it| it.prevents_startup));
-    if fatal.is_empty() {
-        return Ok(());
-    }
     let message = format!(
         "Vault would not start with this snapshot, because these entries are damaged: {fatal}; \
          nothing was changed"
     );
-    let remedy = "restore the full state from an earlier backup, and then this backup's secrets \
-                  with --include '**' --on-conflict overwrite";
+
     Err(refusal(Code::Damaged, plain(&message), remedy).unchanged())
 }
 
@@ -100,7 +97,17 @@ impl FullVaultRestore<'_> {
              in --vault-keys, and --keys-to"
                 .to_owned()
         });
-        [revived, access, damaged, undo].into_iter().flatten().collect()
+        let is_live_fatal =
+            self.live().is_some_and(|live| live.damaged().iter().any(|it| it.prevents_startup));
+        let no_undo = is_live_fatal.then(|| {
+            "this restore cannot be undone, because Vault's current state lacks an intact entry that \
+             it needs to start. The safety file will still have its secrets"
+                .to_owned()
+        });
+        [revived, access, damaged, undo, no_undo, self.transit_warning()]
+            .into_iter()
+            .flatten()
+            .collect()
     }
 
     /// Adds the damaged entries and the revived credentials to the result of an upload.

@@ -2,15 +2,19 @@
 //!
 //! The unseal keys are saved first, because the next restart needs them, and then the snapshot is
 //! uploaded. A 204 response does not mean that the restore is done: the restore waits until every
-//! node is serving, and then compares a new snapshot with the backup. Running the same command
+//! node is serving, and then compares a new snapshot with the backup and asks each node what it
+//! serves. Running the same command
 //! again resumes an interrupted restore at any step.
 
 mod apply;
 mod caveats;
+mod compatibility;
+mod marker;
 mod plan;
 mod preview;
 mod raft_key;
 mod report;
+mod service;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -25,12 +29,14 @@ use super::connection::{VaultConnection, cluster_error};
 use super::nodes::NodeWait;
 use super::preflight::{InspectedSnapshot, ServingVault};
 use super::private_file::PendingKeyFile;
-use super::{KIND, VaultTarget, comparison, nodes};
+use super::{KIND, VaultTarget, comparison, list, nodes};
 use crate::api::VaultNode;
+use crate::api::product::ServerProduct;
 use crate::cluster::VaultKubernetesAccess;
 use crate::key_file::KeyFile;
 use crate::{issues, records};
 pub(super) use plan::plan;
+use service::ServiceReport;
 
 /// How long to wait for the nodes to load the state and elect a leader.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(300);
@@ -70,11 +76,22 @@ pub(super) struct FullVaultRestore<'p> {
     needs_restart: Vec<String>,
     /// Whether Vault's data and the unsealer's keys are known to be as they were before the restore.
     is_untouched: bool,
+    /// The target's product, if it tells.
+    product: Option<ServerProduct>,
+    /// What a Vault that is equal to the backup serves, with a plan line for each problem.
+    service: Option<(ServiceReport, Vec<ServerPlanEntry>)>,
+    /// Set if standbys were running during the upload: whether they all had the marker.
+    marked_standbys: Option<bool>,
 }
 
 impl FullVaultRestore<'_> {
     fn lines(&self) -> impl Iterator<Item = &ServerPlanEntry> {
-        self.secret.iter().chain([&self.line])
+        let problems = self.service.iter().flat_map(|(_, lines)| lines);
+        self.secret.iter().chain(problems).chain([&self.line])
+    }
+
+    fn is_openbao(&self) -> bool {
+        self.product.as_ref().is_some_and(|product| product.is_openbao)
     }
 
     /// Returns the cluster in which pods may be deleted: that of a KubeVault server which receives
@@ -119,7 +136,13 @@ impl TargetRestore for FullVaultRestore<'_> {
         let pods = self
             .restartable_pods(&self.connection)
             .map(|_| "the restore deletes a Vault pod if its node needs a restart".to_owned());
-        self.warnings.iter().cloned().chain(self.comparison_warning()).chain(pods).collect()
+        self.warnings
+            .iter()
+            .cloned()
+            .chain(self.comparison_warning())
+            .chain(pods)
+            .chain(self.service.iter().flat_map(|(service, _)| service.caveats()))
+            .collect()
     }
 
     fn extras(&self) -> Vec<ExtraItem> {

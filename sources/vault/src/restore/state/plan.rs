@@ -8,8 +8,9 @@ use proto_types::{Code, Sha256};
 use source_http::{BackedUpSource, ServerError, ServerPlanEntry, refusal, unusable_snapshot};
 
 use super::apply::accepts_root_token;
-use super::{EQUAL, FullVaultRestore, InitialVaultState, caveats};
+use super::{EQUAL, FullVaultRestore, InitialVaultState, caveats, compatibility};
 use crate::api::VaultNode;
+use crate::api::product::ServerProduct;
 use crate::key_file::KeyFile;
 use crate::restore::connection::VaultConnection;
 use crate::restore::preflight::{self, InspectedSnapshot, ServingVault};
@@ -43,6 +44,8 @@ pub(in super::super) async fn plan<'p>(
         .map_err(|error| refusal(error.code(), &error, error.remedy()))?;
     caveats::require_startable(&backup)?;
     preflight::require_seal(&nodes, &backup.outline)?;
+    let product = ServerProduct::of(&nodes[0].server).await;
+    product.iter().try_for_each(|it| compatibility::require_readable(&backup.outline, it))?;
     let shares = backup.opened.as_ref().map_or(&[][..], |opened| &opened.shares);
     let mut keys = KeyFile::new(
         &backup.outline.seal,
@@ -95,8 +98,26 @@ pub(in super::super) async fn plan<'p>(
         needs_restart: Vec::new(),
         warnings: Vec::new(),
         is_untouched: true,
+        product,
+        service: None,
+        marked_standbys: None,
     };
     state.decide()?;
+    if let Some(live) = state.live().filter(|_| !state.replaces_other_vault()) {
+        let is_equal = state.line.action == RestoreAction::Unchanged;
+        // Only OpenBao's standbys can differ from the active node.
+        if is_equal || state.is_openbao() {
+            let service = state.check_service(live).await;
+            let mut lines = service.lines();
+            if !is_equal {
+                let stale = lines.drain(..).filter(|line| line.kind == "node");
+                state
+                    .warnings
+                    .extend(stale.map(|it| escape::plain(&format!("{} {}", it.path, it.reason))));
+            }
+            state.service = is_equal.then_some((service, lines));
+        }
+    }
     Ok(state)
 }
 
@@ -263,7 +284,23 @@ impl FullVaultRestore<'_> {
         };
         let is_uploaded = self.line.action != RestoreAction::Skip;
         let caveats = if is_uploaded { self.caveats() } else { Vec::new() };
-        self.warnings = seal.into_iter().chain(version).chain(audit).chain(caveats).collect();
+        let is_from_vault = !outline.is_from_openbao();
+        // The OpenBao that wrote the backup has its plugins.
+        let other = self
+            .product
+            .as_ref()
+            .filter(|it| it.is_openbao && is_uploaded && (is_from_vault || !is_same));
+        let catalog = self.backup.opened.as_ref().map(|opened| &opened.catalog);
+        let other =
+            other.into_iter().flat_map(|it| compatibility::warnings(is_from_vault, catalog, it));
+        let has_standbys = serving.is_some_and(|it| it.now.members().len() > 1);
+        let restart = (is_uploaded && has_standbys && self.is_openbao() && !changes_keys).then(|| {
+            "OpenBao's standbys keep serving their cached data until they restart. The restore names \
+             those that need a restart, and then exits with code 6"
+                .to_owned()
+        });
+        self.warnings =
+            other.chain(seal).chain(version).chain(audit).chain(caveats).chain(restart).collect();
         let revived = self.revived().filter(|_| is_uploaded).unwrap_or_default();
         let first = [differing, keys, doubt].into_iter().flatten();
         self.line.changes =

@@ -5,7 +5,7 @@ use backup::text::escape::plain;
 use proto_types::count;
 use vault_format::vault::{InventoryChange, RestoreEffect};
 
-use super::{FullVaultRestore, InitialVaultState};
+use super::{FullVaultRestore, InitialVaultState, list};
 use crate::restore::comparison;
 use crate::restore::preflight::InspectedSnapshot;
 
@@ -59,6 +59,21 @@ impl FullVaultRestore<'_> {
     pub(super) fn add_deletions(&self, changes: &mut Vec<String>) {
         changes.truncate(changes.len().saturating_sub(self.other_changes().len()));
         changes.extend(self.changes().iter().map(describe));
+    }
+
+    /// Returns a warning if the restore removes or replaces transit keys.
+    pub(super) fn transit_warning(&self) -> Option<String> {
+        let changes = self.changes();
+        let keys = changes.iter().filter(|change| {
+            change.effect != RestoreEffect::Create
+                && change.item.description == "transit entry"
+                && change.path.contains("/keys/")
+        });
+        let keys = list(keys.map(|change| change.path))?;
+        Some(format!(
+            "data that was encrypted with key versions newer than the backup can no longer be \
+             decrypted after the restore. These transit keys have changed: {keys}"
+        ))
     }
 
     /// Summarizes the comparison with a serving Vault.

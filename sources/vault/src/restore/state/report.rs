@@ -3,12 +3,13 @@
 use backup::restore::{Failure, FailureReason, ItemOutcome, RestoreAction, TargetReport};
 use backup::text::escape;
 use proto_types::{Code, count};
-use source_http::{KEYS, ServerPlanEntry};
+use source_http::{KEYS, ServerPlanEntry, SnapshotAttemptError};
 
 use super::apply::accepts_root_token;
 use super::caveats::REGAIN_ACCESS;
-use super::{EQUAL, FullVaultRestore};
-use crate::api::FORCE;
+use super::service::{ClusterNodes, ServiceCheck, ServiceReport};
+use super::{EQUAL, FullVaultRestore, list};
+use crate::api::{FORCE, SNAPSHOT, has_capabilities};
 use crate::restore::comparison;
 use crate::restore::preflight::{self, InspectedSnapshot};
 
@@ -25,6 +26,9 @@ impl FullVaultRestore<'_> {
                     "Vault is {EQUAL}; to restore them too, pass --on-conflict overwrite"
                 ));
             }
+            if let Some((service, _)) = &self.service {
+                service.add_to(&mut report);
+            }
             return report;
         }
         if let (Some(cluster), Some(secret)) = (&self.connection.cluster, &self.secret) {
@@ -40,8 +44,14 @@ impl FullVaultRestore<'_> {
                 Err(failure) => secret.report_with(ItemOutcome::NotCompared, failure),
             });
         }
+        let mut needs_restart = self.needs_restart.clone();
         match self.state_now().await {
-            Ok(now) => self.verify(&now, &mut report),
+            Ok(now) => {
+                self.verify(&now, &mut report);
+                let stale = self.check_service(&now).await.add_to(&mut report);
+                needs_restart
+                    .extend(stale.into_iter().filter(|it| !self.needs_restart.contains(it)));
+            }
             Err(reason) => {
                 let step = reason.is_none().then(|| {
                     format!("the snapshot was loaded, so do not restore it again. To get a token, {REGAIN_ACCESS}")
@@ -93,8 +103,10 @@ impl FullVaultRestore<'_> {
                 format!("{serve} serving, with the backed-up recovery keys and root token: {keys}")
             }
         });
+        if !needs_restart.is_empty() {
+            report.details.insert("needs_restart".to_owned(), needs_restart.into());
+        }
         if !self.needs_restart.is_empty() {
-            report.details.insert("needs_restart".to_owned(), self.needs_restart.clone().into());
             report.notes.push(format!(
                 "restart {} now. A node can keep the Raft TLS key of the replaced Vault until it \
                  restarts, and cannot connect to nodes that have restarted or that join later",
@@ -124,6 +136,50 @@ impl FullVaultRestore<'_> {
     fn is_in_new_cluster(&self) -> bool {
         let prefix = self.connection.cluster.as_ref().and_then(|of| of.binding.key_prefix.as_ref());
         prefix.is_some() && prefix != self.keys.key_prefix.as_ref()
+    }
+
+    /// Asks the nodes what they serve. `now` is their current state.
+    pub(super) async fn check_service(&self, now: &InspectedSnapshot) -> ServiceReport {
+        let endpoints = &self.connection.nodes;
+        let connect = async {
+            Ok::<_, SnapshotAttemptError>(
+                endpoints.connect(&endpoints.active().await?.server.endpoint).await?,
+            )
+        };
+        let active = match connect.await {
+            Ok(node) => node,
+            Err(error) => return ServiceReport::not_run(&error),
+        };
+        let tokens = match self.line.action.writes() && !self.is_untouched {
+            true => self.connection.tokens_after().collect(),
+            false => self.connection.tokens(true),
+        };
+        // A token that can list the mounts is preferred to one that can only take snapshots.
+        let mut best = None;
+        'search: for wanted in [("read", "sys/mounts"), ("read", SNAPSHOT)] {
+            for token in &tokens {
+                if has_capabilities(&active.server, token, [wanted]).await == Some([true]) {
+                    best = Some(*token);
+                    break 'search;
+                }
+            }
+        }
+        let Some(token) = best else {
+            return ServiceReport::not_run(&"no token has the permissions");
+        };
+        let (members, mut known) = (now.members(), self.nodes.clone());
+        known.retain(|node| !node.seal_status.sealed);
+        let check = ServiceCheck {
+            active: &active.server,
+            nodes: &ClusterNodes::discover(endpoints, &known, &members, token).await,
+            members: members.len(),
+            token,
+            is_openbao: self.is_openbao(),
+            catalog: now.opened.as_ref().map(|opened| &opened.catalog),
+            had_standbys: self.marked_standbys.is_some(),
+            is_marked: self.marked_standbys == Some(true),
+        };
+        check.run().await
     }
 
     /// Takes a snapshot of the restored state with any token that works. The error is `None` if none does.
@@ -181,17 +237,9 @@ impl FullVaultRestore<'_> {
         } else {
             report.items.push(unequal("the versioned secrets differ from the backup"));
         }
-        let members = now.outline.snapshot().archive.meta.servers().len();
-        if members > self.nodes.len() {
-            report.notes.push(format!(
-                "Vault has {members} nodes, but only {} checked. Run `vault status` to confirm \
-                 that the others are unsealed, or pass each with --vault-address",
-                if self.nodes.len() == 1 {
-                    "1 was".to_owned()
-                } else {
-                    format!("{} were", self.nodes.len())
-                }
-            ));
-        }
+        let sealed = self.backup.opened.iter().flat_map(|it| &it.catalog.sealed_namespaces);
+        report.notes.extend(list(sealed).map(|sealed| {
+            format!("not compared, because the backup lacks the unseal keys of these namespaces: {sealed}")
+        }));
     }
 }

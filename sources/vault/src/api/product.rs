@@ -1,0 +1,48 @@
+//! Tells Vault from OpenBao, whose version numbers overlap.
+
+use serde_json::Value;
+use source_http::ServerClient;
+
+/// The product that a server runs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct ServerProduct {
+    pub(crate) is_openbao: bool,
+    pub(crate) version: String,
+}
+
+impl ServerProduct {
+    /// Asks a server, which may be sealed or uninitialized. Returns `None` if it does not tell.
+    pub(crate) async fn of(server: &ServerClient) -> Option<Self> {
+        Self::from_health(&server.probe("sys/health").await.ok()?.body().ok()?)
+    }
+
+    /// OpenBao starts at version 2, and every Vault of that version reports `enterprise`.
+    fn from_health(health: &Value) -> Option<Self> {
+        let version = health["version"].as_str()?.to_owned();
+        let mut product = Self { is_openbao: false, version };
+        product.is_openbao = health["enterprise"].is_null() && product.release() >= (2, 0);
+        Some(product)
+    }
+
+    /// Returns the major and the minor version.
+    pub(crate) fn release(&self) -> (u32, u32) {
+        let mut numbers = self.version.split('.').map(|number| number.parse().unwrap_or(0));
+        (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn vault_is_told_from_openbao_by_its_health_response() {
+        let is_openbao = |health| ServerProduct::from_health(&health).map(|it| it.is_openbao);
+        assert_eq!(is_openbao(json!({"version": "2.0.1"})), Some(true));
+        assert_eq!(is_openbao(json!({"version": "2.0.1", "enterprise": false})), Some(false));
+        assert_eq!(is_openbao(json!({"version": "1.14.1"})), Some(false));
+        assert_eq!(is_openbao(json!({"errors": []})), None);
+    }
+}

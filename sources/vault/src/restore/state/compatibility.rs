@@ -1,0 +1,101 @@
+//! Predicts what a server cannot run after a full restore. An empty server cannot list its plugins,
+//! so the prediction uses its product and version. Performs no I/O.
+
+use backup::restore::RestoreError;
+use proto_types::Code;
+use source_http::refusal;
+use vault_format::vault::{ConfigItemKind, VaultCatalog, VaultOutline};
+
+use crate::api::product::ServerProduct;
+use crate::restore::list;
+
+/// The secrets engines and auth methods that every OpenBao has.
+const BUILT_IN: &str = "approle cert cubbyhole database generic identity jwt kubernetes kv oidc pki \
+                        rabbitmq ssh system token totp transit userpass";
+/// Those that are external plugins from OpenBao 2.7.
+const BUILT_IN_BEFORE_2_7: &str = "kerberos ldap openldap radius";
+/// OpenBao's database plugins, without the suffix `-database-plugin`.
+const DATABASES: &str =
+    "cassandra influxdb mysql mysql-aurora mysql-legacy mysql-rds postgresql redis valkey";
+/// The policy syntax that only Vault parses.
+const VAULT_SYNTAX: [&str; 3] = ["subscribe_event_types", "\"subscribe\"", "\"recover\""];
+/// The engine that Vault 2 always mounts. Only Vault Enterprise stores data in it.
+pub(super) const UNUSED_ENGINE: &str = "agent_registry";
+
+fn has(names: &str, name: &str) -> bool {
+    names.split_whitespace().any(|known| known == name)
+}
+
+/// Refuses a snapshot whose mounts the target would not find.
+pub(super) fn require_readable(
+    backup: &VaultOutline,
+    target: &ServerProduct,
+) -> Result<(), RestoreError> {
+    if target.is_openbao || !backup.is_from_openbao() {
+        return Ok(());
+    }
+    let message = "the snapshot is from OpenBao, and Vault cannot read its mount table; nothing was \
+                   changed";
+    let remedy = "restore it into OpenBao, or restore individual items into Vault with --include";
+    Err(refusal(Code::InvalidArgument, message, remedy).unchanged())
+}
+
+/// Returns the warnings for loading a snapshot into OpenBao. `catalog` is `None` if the snapshot
+/// cannot be decrypted.
+pub(super) fn warnings(
+    is_from_vault: bool,
+    catalog: Option<&VaultCatalog>,
+    target: &ServerProduct,
+) -> Vec<String> {
+    let name = format!("OpenBao {}", backup::text::escape::plain(&target.version));
+    let mut warnings = Vec::from_iter(is_from_vault.then(|| {
+        format!("this restore migrates a Vault backup to {name}; see docs/vault-to-openbao.md")
+    }));
+    let Some(catalog) = catalog else {
+        warnings.extend(is_from_vault.then(|| {
+            "the plan cannot list the mounts and policies that will not work there, because the \
+             snapshot cannot be decrypted without a seal flag"
+                .to_owned()
+        }));
+        return warnings;
+    };
+    let is_built_in = |engine: &str| {
+        has(BUILT_IN, engine.trim_start_matches("ns_"))
+            || engine == UNUSED_ENGINE
+            || target.release() < (2, 7) && has(BUILT_IN_BEFORE_2_7, engine)
+    };
+    let mounts = catalog.mounts.iter().filter(|mount| !is_built_in(&mount.engine));
+    let databases = catalog.database_plugins.iter();
+    let databases = databases
+        .filter(|(_, plugin)| !has(DATABASES, plugin.trim_end_matches("-database-plugin")));
+    let users = mounts.map(|mount| (&mount.path, &mount.engine)).chain(databases);
+    warnings.extend(list(users.map(|(path, plugin)| format!("{path} ({plugin})"))).map(|all| {
+        format!("these will not work unless you install their plugins, which {name} does not include: {all}")
+    }));
+    let policies_with = |parts: &[&str]| {
+        let items = catalog.config_items.iter().filter(|(path, item)| {
+            let text = item.fields.get("policy").and_then(|text| text.as_str());
+            let mut rules = text.unwrap_or_default().lines().map(str::trim_start);
+            is_from_vault
+                && item.kind == ConfigItemKind::Policy
+                && !path.ends_with("/default")
+                && !path.ends_with("/default-ceiling")
+                && rules
+                    .any(|line| !line.starts_with('#') && parts.iter().any(|it| line.contains(it)))
+        });
+        list(items.map(|(path, _)| path))
+    };
+    warnings.extend(policies_with(&VAULT_SYNTAX).map(|all| {
+        format!(
+            "{name} cannot parse `subscribe`, `subscribe_event_types` or `recover`, so tokens with \
+             these policies will not work: {all}"
+        )
+    }));
+    warnings.extend(policies_with(&["{{identity."]).map(|all| {
+        format!(
+            "by default, OpenBao grants nothing through an identity template whose value contains \
+             `/`, `*` or `+`. Check these policies: {all}"
+        )
+    }));
+    warnings
+}
