@@ -232,3 +232,18 @@ impl IdentityStore {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::has_unknown_field;
+
+    #[test]
+    fn vault_identity_fields_above_the_known_ones_are_detected() {
+        // An alias with the name "a", and the entity's field 11.
+        let known = b"\x0a\x03\x3a\x01a\x58\x01";
+        assert_eq!(has_unknown_field(known, 12, 1), Some(false));
+        assert_eq!(has_unknown_field(&[&known[..], b"\x68\x01"].concat(), 12, 1), Some(true));
+        assert_eq!(has_unknown_field(b"\x0a\x02\x78\x01", 12, 1), Some(true));
+        assert_eq!(has_unknown_field(&known[..3], 12, 1), None);
+    }
+}

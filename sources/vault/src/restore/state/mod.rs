@@ -79,14 +79,14 @@ pub(super) struct FullVaultRestore<'p> {
     /// The target's product, if it tells.
     product: Option<ServerProduct>,
     /// What a Vault that is equal to the backup serves, with a plan line for each problem.
-    service: Option<(ServiceReport, Vec<ServerPlanEntry>)>,
+    service: Option<(Vec<ServerPlanEntry>, ServiceReport)>,
     /// Set if standbys were running during the upload: whether they all had the marker.
     marked_standbys: Option<bool>,
 }
 
 impl FullVaultRestore<'_> {
     fn lines(&self) -> impl Iterator<Item = &ServerPlanEntry> {
-        let problems = self.service.iter().flat_map(|(_, lines)| lines);
+        let problems = self.service.iter().flat_map(|(lines, _)| lines);
         self.secret.iter().chain(problems).chain([&self.line])
     }
 
@@ -141,7 +141,7 @@ impl TargetRestore for FullVaultRestore<'_> {
             .cloned()
             .chain(self.comparison_warning())
             .chain(pods)
-            .chain(self.service.iter().flat_map(|(service, _)| service.caveats()))
+            .chain(self.service.iter().flat_map(|(_, service)| service.caveats()))
             .collect()
     }
 

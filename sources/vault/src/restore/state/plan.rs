@@ -108,14 +108,10 @@ pub(in super::super) async fn plan<'p>(
         // Only OpenBao's standbys can differ from the active node.
         if is_equal || state.is_openbao() {
             let service = state.check_service(live).await;
-            let mut lines = service.lines();
-            if !is_equal {
-                let stale = lines.drain(..).filter(|line| line.kind == "node");
-                state
-                    .warnings
-                    .extend(stale.map(|it| escape::plain(&format!("{} {}", it.path, it.reason))));
+            match is_equal {
+                true => state.service = Some((service.lines(), service)),
+                false => state.warnings.extend(service.node_warnings()),
             }
-            state.service = is_equal.then_some((service, lines));
         }
     }
     Ok(state)
@@ -295,8 +291,8 @@ impl FullVaultRestore<'_> {
             other.into_iter().flat_map(|it| compatibility::warnings(is_from_vault, catalog, it));
         let has_standbys = serving.is_some_and(|it| it.now.members().len() > 1);
         let restart = (is_uploaded && has_standbys && self.is_openbao() && !changes_keys).then(|| {
-            "OpenBao's standbys keep serving their cached data until they restart. The restore names \
-             those that need a restart, and then exits with code 6"
+            "after this restore, OpenBao's standbys will serve their cached data until you restart them. \
+             The restore then names them, and exits with code 6"
                 .to_owned()
         });
         self.warnings =

@@ -26,7 +26,7 @@ impl FullVaultRestore<'_> {
                     "Vault is {EQUAL}; to restore them too, pass --on-conflict overwrite"
                 ));
             }
-            if let Some((service, _)) = &self.service {
+            if let Some((_, service)) = &self.service {
                 service.add_to(&mut report);
             }
             return report;
@@ -44,11 +44,13 @@ impl FullVaultRestore<'_> {
                 Err(failure) => secret.report_with(ItemOutcome::NotCompared, failure),
             });
         }
-        let mut needs_restart = self.needs_restart.clone();
+        let (mut needs_restart, mut serving) = (self.needs_restart.clone(), self.nodes.len());
         match self.state_now().await {
             Ok(now) => {
                 self.verify(&now, &mut report);
-                let stale = self.check_service(&now).await.add_to(&mut report);
+                let service = self.check_service(&now).await;
+                serving = serving.max(service.nodes);
+                let stale = service.add_to(&mut report);
                 needs_restart
                     .extend(stale.into_iter().filter(|it| !self.needs_restart.contains(it)));
             }
@@ -83,7 +85,7 @@ impl FullVaultRestore<'_> {
                 self.source.selector()
             ),
         };
-        let serve = count(self.nodes.len() as u64, "node");
+        let serve = count(serving as u64, "node");
         report.notes.push(match outline.seal.is_shamir() {
             true => format!(
                 "{serve} serving; unsealing requires {} of generation {}: {keys}",
@@ -127,7 +129,7 @@ impl FullVaultRestore<'_> {
             self.sent_to.map_or(outline.seal.is_shamir(), |path| path == FORCE).into(),
         );
         report.details.insert("generation".to_owned(), outline.generation.clone().into());
-        report.details.insert("nodes".to_owned(), self.nodes.len().into());
+        report.details.insert("nodes".to_owned(), serving.into());
         report
     }
 

@@ -42,7 +42,7 @@ struct ServiceProblem {
 #[derive(Default)]
 pub(super) struct ServiceReport {
     problems: Vec<ServiceProblem>,
-    nodes: usize,
+    pub(super) nodes: usize,
     /// The mounts that respond on every node that was asked.
     mounts: Vec<String>,
     policies: usize,
@@ -267,6 +267,8 @@ impl ServiceCheck<'_> {
             {
                 // This standby answers nothing itself.
                 Err(ServerError::Refused { status, .. }) if status.is_redirection() => false,
+                // A standby receives the keys of a namespace some seconds after the active node.
+                Err(error) if closed_namespace(&error, "").is_some() => false,
                 Ok(answer) if Some(&answer) == expected => false,
                 // A client may have changed the item.
                 answer => answer.ok() != ask(self.active, path, self.token).await.ok(),
@@ -310,11 +312,13 @@ impl ServiceCheck<'_> {
             let request = server.request(Method::GET, &path, Some(self.token)).query("help", 1);
             (request.send().await.and_then(|answer| answer.ok()).err(), path, engine)
         });
+        let mut inaccessible = Vec::new();
         for (error, path, engine) in probes.buffered(CALLS_AT_ONCE).collect::<Vec<_>>().await {
             let cause = match error {
                 None => continue,
                 Some(ServerError::Refused { status, .. }) if status.is_redirection() => continue,
                 Some(error) if error.is_forbidden() || closed_namespace(&error, "").is_some() => {
+                    inaccessible.push(path.clone());
                     None
                 }
                 Some(ServerError::Refused { address, message, .. })
@@ -329,6 +333,10 @@ impl ServiceCheck<'_> {
             mounts.remove(&path);
             cause.into_iter().for_each(|cause| report.add(&path, "mount", cause, INSTALL));
         }
+        report.unchecked.extend(list(inaccessible).map(|all| {
+            let address = server.address();
+            format!("not checked on {address}, because their namespace is sealed or locked there, or denies the token: {all}")
+        }));
     }
 
     /// Reports the database connections whose plugin is missing. Their mount responds without it.
@@ -359,6 +367,21 @@ impl ServiceReport {
 
     fn add(&mut self, path: &str, kind: &'static str, cause: String, step: &'static str) {
         self.problems.push(ServiceProblem { path: path.to_owned(), kind, cause, step });
+    }
+
+    /// Describes the nodes of a Vault that is about to be overwritten.
+    pub(super) fn node_warnings(&self) -> Vec<String> {
+        let stale = self.problems.iter().filter(|it| it.kind == "node");
+        let stale = Vec::from_iter(
+            stale.map(|it| plain(&format!("{} {}; {}", it.path, it.cause, it.step))),
+        );
+        match stale.is_empty() && self.unchecked.is_empty() && self.nodes > 1 {
+            true => vec![format!(
+                "at present, all {} nodes serve the same mounts and policies",
+                self.nodes
+            )],
+            false => stale,
+        }
     }
 
     /// Returns a refused plan line for each problem.
