@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use super::{
-    ConflictPolicy, FailureReason, ItemOutcome, ItemReport, JournalRecord, RestoreAction,
-    RestoreError, RestoreItemSelection, RestoreOptions, RestoreRun, RestoreStep, RestoreTarget,
-    RestoreUndo, SafetyCopy, TargetRestore, TargetUndo, UndoAction, UndoInputs, UndoItem,
-    UndoItemState, UndoOutcome,
+    ConflictPolicy, FailureReason, JournalRecord, RestoreAction, RestoreError,
+    RestoreItemSelection, RestoreOptions, RestoreRun, RestoreStep, RestoreTarget, RestoreUndo,
+    SafetyCopy, TargetRestore, TargetUndo, UndoAction, UndoInputs, UndoItem, UndoItemState,
+    UndoOutcome,
 };
 use crate::opened::OpenedBackup;
 use crate::patterns::Patterns;
@@ -92,9 +92,11 @@ impl<'p> ServerUndo<'p> {
         // This plan is made first, so that a later change fails its preconditions.
         let saved: Vec<&String> = existed.keys().filter(|path| existed[*path]).collect();
         let mut revert = plan_paths(inputs.safety_file, saved.clone()).await?;
-        let written =
+        let mut written =
             plan((target, written), Some(existed.keys().collect()), inputs.safety_directory)
                 .await?;
+        // Its deletions follow the writes of `revert`.
+        written.follow_earlier_part();
         let (to_previous, to_written) = (revert.as_deref().map(actions), actions(&*written));
         let mut items = Vec::new();
         for (path, &existed) in &existed {
@@ -110,29 +112,27 @@ impl<'p> ServerUndo<'p> {
                 Some(RestoreAction::Unchanged) | None => UndoItemState::Restored,
                 Some(_) => changed("it changed after the restore"),
             };
-            let is_previous = state == UndoItemState::Previous;
             let mut item = UndoItem::decide(path.clone(), existed, state, inputs.on_conflict);
-            match existed {
-                _ if is_previous => {}
-                true if previous.is_none() => {
-                    item.remain(FailureReason::Unrestorable, "the safety file does not have it")
-                }
-                false if written.deletion(path).is_none() => {
-                    let reason = "the restore created it, and undo cannot delete such an item";
-                    item.remain(FailureReason::NotDeleted, reason);
-                }
-                _ => {}
+            if existed && previous.is_none() {
+                item.remain(FailureReason::Unrestorable, "the safety file does not have it");
             }
             items.push(item);
         }
         // Conflicts stop the undo, so their items need not be left out.
         let is_reverted = |it: &&UndoItem| existed[&it.path] && it.action != UndoAction::Keep;
-        let reverted: Vec<&String> = items.iter().filter(is_reverted).map(|it| &it.path).collect();
-        if reverted != saved {
-            revert = plan_paths(inputs.safety_file, reverted).await?;
+        let reverted = Vec::from_iter(items.iter().filter(is_reverted).map(|it| it.path.clone()));
+        if !reverted.iter().eq(saved) {
+            revert = plan_paths(inputs.safety_file, reverted.iter().collect()).await?;
         }
+        let is_created =
+            |it: &&mut UndoItem| !existed[&it.path] && it.action != UndoAction::Unchanged;
+        written.review_deletions(items.iter_mut().filter(is_created).collect(), &reverted);
         let revert = match revert {
-            Some(part) => Some(RestoreUndo::of(part, Vec::new()).await?),
+            Some(mut part) => {
+                // The undo of another part of the restore may write to the same server first.
+                part.follow_earlier_part();
+                Some(RestoreUndo::of(part, Vec::new()).await?)
+            }
             None => None,
         };
         let warnings = revert.as_ref().map(RestoreUndo::warnings).unwrap_or_default();
@@ -151,10 +151,12 @@ impl TargetUndo for ServerUndo<'_> {
 
     fn apply<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, UndoOutcome> {
         Box::pin(async move {
-            let deleted = || self.items.iter().filter(|item| item.action == UndoAction::Delete);
+            let deleted = self.items.iter().filter(|item| item.action == UndoAction::Delete);
+            let deleted: Vec<&str> = deleted.map(|item| &*item.path).collect();
+            let mut written = self.written.as_mut().filter(|_| !deleted.is_empty());
             let mut saved = None;
             // The backup has the items that are still as they were restored.
-            if let Some(written) = self.written.as_mut().filter(|_| deleted().next().is_some()) {
+            if let Some(written) = &mut written {
                 saved = written.save_existing(run).await?;
             }
             let mut outcome = match &mut self.revert {
@@ -164,12 +166,8 @@ impl TargetUndo for ServerUndo<'_> {
             if let Some(SafetyCopy::File(file)) = saved {
                 outcome.safety_files.push(file);
             }
-            for item in deleted() {
-                if let Some(deletion) = self.written.as_ref().and_then(|it| it.deletion(&item.path))
-                    && let Err(note) = deletion.await
-                {
-                    outcome.failed.push(ItemReport::new(&item.path, ItemOutcome::Failed, note));
-                }
+            if let Some(written) = written {
+                outcome.failed.extend(written.delete(&deleted).await?);
             }
             Ok(outcome)
         })

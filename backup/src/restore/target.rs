@@ -12,10 +12,10 @@ use proto::env::BoxFuture;
 
 use super::journal::JournalRecord;
 use super::plan::{ConflictPolicy, DanglingLink, ItemDifference, OmissionReason, PlannedItemView};
-use super::report::{SafetyCopy, TargetReport};
+use super::report::{ItemOutcome, ItemReport, SafetyCopy, TargetReport};
 use super::{
-    ExtraItem, MissingAgent, RestoreError, RestoreItemSelection, ReviewedState, TerminatingItem,
-    WriteLog,
+    ExtraItem, FailureReason, MissingAgent, RestoreError, RestoreItemSelection, ReviewedState,
+    TerminatingItem, UndoItem, WriteLog,
 };
 use crate::history::HistoryItemFilter;
 use crate::opened::OpenedBackup;
@@ -228,6 +228,7 @@ pub trait TargetRestore {
     /// Applies the plan.
     fn apply<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, ()>;
     /// Returns the facts about the written items that the plan could not know, if there are any.
+    /// A record with [`JournalRecord::written`] replaces the one from [`Self::journal_plan`].
     fn journal_result(&self) -> RestoreStep<'_, Option<JournalRecord>> {
         Box::pin(async { Ok(None) })
     }
@@ -235,6 +236,28 @@ pub trait TargetRestore {
     /// if the target cannot delete it. An undo uses it for the items that a restore created.
     fn deletion<'a>(&'a self, _path: &str) -> Option<LocalBoxFuture<'a, Result<(), String>>> {
         None
+    }
+    /// Changes an undo's action for those `created` items that it must not delete. The undo first
+    /// puts back the `reverted` paths.
+    fn review_deletions(&self, created: Vec<&mut UndoItem>, _reverted: &[String]) {
+        for item in created.into_iter().filter(|item| self.deletion(&item.path).is_none()) {
+            let reason = "the restore created it, and undo cannot delete such an item";
+            item.remain(FailureReason::NotDeleted, reason);
+        }
+    }
+    /// Deletes the items that passed [`Self::review_deletions`], and returns the failures.
+    fn delete<'a>(&'a mut self, paths: &'a [&'a str]) -> RestoreStep<'a, Vec<ItemReport>> {
+        Box::pin(async move {
+            let mut failed = Vec::new();
+            for path in paths {
+                if let Some(deletion) = self.deletion(path)
+                    && let Err(note) = deletion.await
+                {
+                    failed.push(ItemReport::new(*path, ItemOutcome::Failed, note));
+                }
+            }
+            Ok(failed)
+        })
     }
     /// Reads back every item that the plan did not skip and compares it with the backup.
     fn compare<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, TargetReport>;

@@ -125,6 +125,12 @@ impl NeuVectorCluster {
         Ok(found.is_some_and(|deployment| deployment["spec"]["replicas"] != 0))
     }
 
+    /// Returns whether the initial configuration is known to exist.
+    pub(super) async fn has_init(&self) -> bool {
+        let map = self.api.object::<Value>("v1", "configmaps", [&self.route.namespace, INIT]).await;
+        matches!(map, Ok(Some(_))) || matches!(self.secret(INIT).await, Ok(Some(_)))
+    }
+
     /// Returns clients for the ready controllers. Configured addresses replace the pod addresses,
     /// but at least one pod must be ready.
     pub(super) async fn controllers(

@@ -4,31 +4,38 @@
 proto_types::finding_kinds! {
     /// An encryption key in the Secret `neuvector-store-secret` has changed since the previous
     /// backup. The Secret was replaced, or was deleted and then recreated by NeuVector. NeuVector
-    /// can no longer decrypt the fields that it encrypted earlier, and its admission webhooks will
-    /// stay down after the next restart of its controllers.
+    /// can no longer decrypt the fields that it encrypted earlier. Its admission webhooks stay down
+    /// after a rolling restart if the Secret has changed since all controllers were last stopped.
+    /// `strongroom history store-secret.json` lists the backups of each version.
     SECRET_REPLACED = "source-neuvector-secret-replaced", Critical, ByPerson,
-        "restore the previous Secret before any NeuVector controller restarts and before anyone \
-         changes NeuVector's configuration. `strongroom history store-secret.json --cluster NAME --kek kek.key -o \
-         wide` lists each version with a command that writes it to a file. Run the listed command \
-         for the last version before this finding, and pass the file to `kubectl replace -f`. \
-         Skip these steps if NeuVector was reinstalled. Then run \
-         `strongroom finding clear`";
+        "unless NeuVector was reinstalled, get the Secret from a backup before this finding: \
+         `strongroom restore --cluster NAME --backup NUMBER --kek kek.key --to DIR --source \
+         SOURCE --include store-secret.json`. Stop all controllers with `kubectl scale -n \
+         NAMESPACE deploy/neuvector-controller-pod --replicas 0`. When no pod remains, run \
+         `kubectl replace --force -f DIR/store-secret.json`, and scale up. Without a persistent \
+         volume, they start empty: restore with --to-neuvector. Then run `strongroom finding \
+         clear`";
     /// The Secret `neuvector-store-secret`, which holds NeuVector's encryption keys, was deleted.
     /// The latest backup still contains the deleted Secret. A NeuVector controller creates
     /// a new Secret within seconds, but the new keys cannot decrypt existing fields.
     SECRET_DELETED = "source-neuvector-secret-deleted", Critical, ByItself,
-        "restore the Secret before any NeuVector controller restarts: run `strongroom restore --cluster \
-         NAME --kek kek.key --to DIR --source SOURCE --include store-secret.json`, then \
-         `kubectl create -f DIR/store-secret.json`";
+        "do not save anything in NeuVector. Get the Secret with `strongroom restore --cluster \
+         NAME --kek kek.key --to DIR --source SOURCE --include store-secret.json`. Stop all \
+         controllers with `kubectl scale -n NAMESPACE deploy/neuvector-controller-pod --replicas \
+         0`. When no pod remains, run `kubectl replace --force -f DIR/store-secret.json`, and \
+         scale up. Without a persistent volume, they start empty: restore with --to-neuvector. \
+         See docs/neuvector.md";
     /// The Secret `neuvector-store-secret` has the wrong encryption keys. One or more keys do
     /// not match the fields that NeuVector encrypted. If the previous backup had different keys,
-    /// you can still restore those keys from the latest backup.
+    /// you can still restore those keys from the latest backup. If no backup has them, re-enter
+    /// the values listed in skipped.txt in the agent's `state_dir`.
     SECRET_WRONG = "source-neuvector-secret-wrong", Critical, ByItself,
-        "do not save anything in NeuVector until the Secret is restored. Get it from the last \
-         complete backup with `strongroom restore --cluster NAME --backup NUMBER \
-         --kek kek.key --to DIR --source \
-         SOURCE --include store-secret.json`, and pass that file to `kubectl replace -f`. If there is no such backup, re-enter the values listed in \
-         skipped.txt in the agent's state_dir";
+        "do not save anything in NeuVector. Get the Secret from the last complete backup: \
+         `strongroom restore --cluster NAME --backup NUMBER --kek kek.key --to DIR --source \
+         SOURCE --include store-secret.json`. Stop all controllers with `kubectl scale -n \
+         NAMESPACE deploy/neuvector-controller-pod --replicas 0`. When no pod remains, run \
+         `kubectl replace --force -f DIR/store-secret.json`, and scale up. Without a persistent \
+         volume, they start empty: restore with --to-neuvector. See docs/neuvector.md";
     /// The Secret `neuvector-store-secret`, which holds NeuVector's encryption keys, is not in the
     /// cluster or in any backup. If NeuVector's controllers are lost, the encrypted fields cannot
     /// be recovered.
@@ -53,9 +60,21 @@ proto_types::finding_kinds! {
     /// them again. NeuVector still uses the damaged values as passwords.
     DAMAGED = "source-neuvector-damaged", Critical, ByItself,
         "re-enter the values, or restore the affected settings from the last complete backup with \
-         `strongroom restore --cluster NAME --backup NUMBER --to-neuvector --include PATH`. \
-         The damaged fields are listed in \
-         skipped.txt in the agent's state_dir";
+         `strongroom restore --cluster NAME --backup NUMBER --to-neuvector --include PATH \
+         --on-conflict overwrite`. The damaged fields are listed in skipped.txt in the agent's \
+         state_dir";
+    /// Admission control is enabled, and a NeuVector controller serves its API, but its webhook
+    /// ports 20443 and 30443 did not respond for 20 seconds. The agent has reached them before. By
+    /// default, Kubernetes admits every pod when the webhook fails. The usual cause is a restart
+    /// after the Secret `neuvector-store-secret` was replaced. skipped.txt in the agent's
+    /// `state_dir` lists the controllers.
+    WEBHOOKS_DOWN = "source-neuvector-webhooks-down", Critical, ByItself,
+        "if a new NetworkPolicy blocks the agent from ports 20443 and 30443, allow them. \
+         Otherwise, fix any finding about the store Secret, and check that the last backup is \
+         complete. Stop all controllers with `kubectl scale -n NAMESPACE \
+         deploy/neuvector-controller-pod --replicas 0`. When no pod remains, scale up, so that \
+         they create new certificates. Without a persistent volume, they start empty: restore \
+         with --to-neuvector. The next backup checks the webhooks again";
     /// NeuVector is older than 5.4.7. It encrypts with a hard-coded key that all installations
     /// share (GHSA-h773-7gf7-9m2x), and strongroom does not restore into it.
     OLD = "source-neuvector-old", Critical, ByItself,

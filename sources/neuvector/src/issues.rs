@@ -40,6 +40,11 @@ pub(super) const DAMAGED: SourceIssue = SourceIssue::failure(&IssueDetails::of_s
     "encrypted fields are damaged, and no key can recover them",
     Some("encrypted fields are damaged"),
 ));
+pub(super) const WEBHOOKS_DOWN: SourceIssue = SourceIssue::of_source(&IssueDetails::of_source(
+    &finding::WEBHOOKS_DOWN,
+    "a controller's webhooks no longer respond, so admission control may admit every pod",
+    None,
+));
 pub(super) const OLD: SourceIssue = SourceIssue::of_source(&IssueDetails::of_source(
     &finding::OLD,
     "NeuVector is older than 5.4.7 and encrypts with a hard-coded key (GHSA-h773-7gf7-9m2x)",
@@ -98,7 +103,7 @@ pub(super) const NO_RESOURCES: SourceIssue = SourceIssue::of_source(&IssueDetail
     None,
 ));
 
-pub(super) const ALL: [SourceIssue; 18] = [
+pub(super) const ALL: [SourceIssue; 19] = [
     SECRET_REPLACED,
     SECRET_DELETED,
     SECRET_WRONG,
@@ -106,6 +111,7 @@ pub(super) const ALL: [SourceIssue; 18] = [
     SECRET_UNREAD,
     SECRET_SHORT,
     DAMAGED,
+    WEBHOOKS_DOWN,
     OLD,
     OTHER_BUILD,
     SHORT,

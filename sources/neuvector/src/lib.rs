@@ -20,6 +20,7 @@ mod source;
 mod source_kind;
 mod validation;
 mod watch;
+mod webhooks;
 
 pub use config::NeuVectorConfig;
 pub use file::{FileError, SavedExport, read_api_key, read_password, read_secret};

@@ -16,7 +16,7 @@ use super::cluster::{GROUP, NeuVectorCluster, UNTRUSTED_REMEDY, kube_error};
 use super::export::{ExportGaps, NeuVectorExporter};
 use super::items::{ExportSource, NeuVectorBackup, NeuVectorInstallation, SECRET, key_of};
 use super::key_checks::{self, StoreSecretState};
-use super::{NeuVectorConfig, issues, read_api_key};
+use super::{NeuVectorConfig, issues, read_api_key, webhooks};
 
 type NeuVectorIssues = Vec<(SourceIssue, String)>;
 
@@ -34,10 +34,10 @@ pub(super) async fn take_backup(
             .map_err(kube_error)?;
     let last = || opening.items.iter().filter(|item| item.key.source == name);
     let known: BTreeSet<String> = last().filter_map(key_of).collect();
-    let last_marks = last().find_map(NeuVectorInstallation::of).unwrap_or_default().marks;
+    let previous = last().find_map(NeuVectorInstallation::of).unwrap_or_default();
+    let last_marks = previous.marks;
     if cluster.route.ca.is_none() {
-        let last_route = last().find_map(NeuVectorInstallation::of).unwrap_or_default().route;
-        cluster.route.certificates = last_route.certificates;
+        cluster.route.certificates = previous.route.certificates;
         // The attempt below reports a missing certificate.
         if let Ok(all) = cluster.certificates(&cluster.pods().await.map_err(kube_error)?).await {
             cluster.route.certificates = all;
@@ -71,6 +71,18 @@ pub(super) async fn take_backup(
     );
     found.extend(export_issues(&export_gaps));
     found.extend(resource_issues(&backup.export, &cluster, opening));
+    let uid = cluster.api.cluster_uid().await.map_err(kube_error)?;
+    let had_seen_webhooks = previous.has_seen_webhooks
+        && previous.cluster == uid
+        && previous.route.addresses == cluster.route.addresses;
+    // This check must not cost the backup.
+    let pods = cluster.pods().await.unwrap_or_default();
+    let controllers = cluster.controllers(&pods).await.unwrap_or_default();
+    let has_seen_webhooks = had_seen_webhooks || webhooks::are_reachable(&controllers).await;
+    if had_seen_webhooks && backup.export.has_admission_control() {
+        let down = webhooks::find_down(controllers).await;
+        found.extend((!down.is_empty()).then(|| (issues::WEBHOOKS_DOWN, down.join(", "))));
+    }
     // An endpoint that the controller omitted was not deleted. A controller omits whole endpoints
     // only, and the REST lists can lag.
     let missed = export_gaps
@@ -83,7 +95,8 @@ pub(super) async fn take_backup(
     backup.secret.take_if(|_| secret_check.keeps_last);
     let installation = NeuVectorInstallation {
         route: cluster.route.clone(),
-        cluster: cluster.api.cluster_uid().await.map_err(kube_error)?,
+        cluster: uid,
+        has_seen_webhooks,
         marks: backup.secret.as_ref().map_or(last_marks, NeuVectorInstallation::marks_of),
         is_complete: found.iter().all(|(issue, _)| issue.details().incomplete_reason.is_none()),
     };

@@ -8,7 +8,7 @@ use tests::Cli;
 use super::{findings, kubernetes_cases};
 
 /// The findings whose commands no scenario follows, each with the cause.
-const EXCEPTIONS: [(&str, &str); 10] = [
+const EXCEPTIONS: [(&str, &str); 6] = [
     (
         "recovery-key-retired",
         "a person must supply the newer key; the runbook's test runs the command",
@@ -18,13 +18,6 @@ const EXCEPTIONS: [(&str, &str); 10] = [
     ("cluster-mass-deletion", "only agents of older releases cause it"),
     ("controller-restore-failed", "a person must fix the cause, and the agent then retries"),
     ("source-not-ready", "a person must read the server's log"),
-    (
-        "source-neuvector-secret-replaced",
-        "the fix is not yet safe after a controller has restarted",
-    ),
-    ("source-neuvector-secret-deleted", "the fix is not yet safe after a controller has restarted"),
-    ("source-neuvector-secret-wrong", "the fix is not yet safe after a controller has restarted"),
-    ("source-neuvector-damaged", "a person must choose the settings"),
 ];
 
 #[test]
@@ -54,6 +47,7 @@ async fn every_finding_that_changes_data_has_a_scenario() {
     let covered = findings::LOSSES
         .map(|it| it.0)
         .into_iter()
-        .chain(crate::kubernetes::auto_restore::FOLLOWED);
+        .chain(crate::kubernetes::auto_restore::FOLLOWED)
+        .chain(crate::neuvector::store_secret::FOLLOWED);
     assert_eq!(covered.chain(EXCEPTIONS.map(|it| it.0)).collect::<BTreeSet<_>>(), expected);
 }

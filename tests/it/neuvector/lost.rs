@@ -122,6 +122,7 @@ async fn operations_neuvector_lost_is_restored_to_an_earlier_backup() {
     assert!(page.run(&variables).await.contains(" complete"));
     let plan = page.run(&variables).await;
     assert!(plan.contains("NvClusterSecurityRule/late (after the import, from backup"), "{plan}");
+    assert!(plan.contains("neuvector-init can override"), "{plan}");
     assert_eq!(neuvector.starts(), 2);
     let printed = page.run(&variables).await;
     assert!(

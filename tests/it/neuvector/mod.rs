@@ -7,3 +7,5 @@ mod replicas;
 mod resources;
 mod restore;
 mod server_file;
+pub(crate) mod store_secret;
+mod undo;

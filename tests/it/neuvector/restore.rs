@@ -12,12 +12,12 @@ use crate::neuvector::backup::{
 };
 use crate::vault::backup::{back_up_complete, enroll_agent, outcome, restore, run_with_kek};
 
-const ORDER: &str = "policy/default/ziprules";
-const DENY: &str = "admission_control/default/rule/validate/deny/1000";
-const DENY_ORDER: &str = "admission_control/default/rules/validate/deny";
-const OVERWRITE: [&str; 2] = ["--on-conflict", "overwrite"];
+pub(super) const ORDER: &str = "policy/default/ziprules";
+pub(super) const DENY: &str = "admission_control/default/rule/validate/deny/1000";
+pub(super) const DENY_ORDER: &str = "admission_control/default/rules/validate/deny";
+pub(super) const OVERWRITE: [&str; 2] = ["--on-conflict", "overwrite"];
 
-async fn ids(neuvector: &NeuVector, list: &str) -> Vec<u64> {
+pub(super) async fn ids(neuvector: &NeuVector, list: &str) -> Vec<u64> {
     state(neuvector).await[list]
         .as_array()
         .expect("a list")
@@ -26,19 +26,19 @@ async fn ids(neuvector: &NeuVector, list: &str) -> Vec<u64> {
         .collect()
 }
 
-async fn set_order(neuvector: &NeuVector, list: &str, ids: &[u64]) {
+pub(super) async fn set_order(neuvector: &NeuVector, list: &str, ids: &[u64]) {
     let head = |id: &u64| json!({"id": id, "priority": 0, "learned": false, "cfg_type": 2});
     change(neuvector, list, |heads| *heads = ids.iter().map(head).collect()).await;
 }
 
-async fn remove(neuvector: &NeuVector, keys: &[&str]) {
+pub(super) async fn remove(neuvector: &NeuVector, keys: &[&str]) {
     for key in keys {
         change(neuvector, key, |value| *value = Value::Null).await;
     }
 }
 
 /// Adds a network rule that is newer than every backup.
-async fn add_rule(neuvector: &NeuVector, id: u64) {
+pub(super) async fn add_rule(neuvector: &NeuVector, id: u64) {
     let mut rule = state(neuvector).await["policy/default/rule/2"].clone();
     (rule["id"], rule["to"], rule["created_at"]) =
         (id.into(), "nodes".into(), "2031-01-01T00:00:00Z".into());
@@ -47,7 +47,7 @@ async fn add_rule(neuvector: &NeuVector, id: u64) {
 
 /// Deletes the group `quay-db` and its rules, as NeuVector would, and adds a new rule at the top.
 /// Returns the deleted keys.
-async fn lose_group(neuvector: &NeuVector) -> Vec<String> {
+pub(super) async fn lose_group(neuvector: &NeuVector) -> Vec<String> {
     let mut lost: Vec<String> =
         state(neuvector).await.into_keys().filter(|key| key.ends_with("/quay-db")).collect();
     lost.extend(["policy/default/rule/1", "policy/default/rule/3"].map(str::to_owned));
@@ -105,7 +105,7 @@ async fn neuvector_parts_restore_exactly_and_keep_newer_rules() {
         part(&[&["--include", "rules/1", "--include", "rules/3"][..], &OVERWRITE].concat())
             .await
             .success();
-        assert_eq!(ids(&neuvector, ORDER).await, [1, 2, 4, 9, 3]);
+        assert_eq!(ids(&neuvector, ORDER).await, [1, 2, 9, 3, 4]);
     }
     let now = state(&neuvector).await;
     assert_eq!(
@@ -327,4 +327,7 @@ async fn deleted_neuvector_groups_and_rules_return_from_their_own_backups() {
     assert!(lost.iter().all(|key| now.contains_key(key)), "{report}");
     order.sort_unstable();
     assert_eq!(order, [1, 2, 3, 9], "{report}");
+    run_with_kek(&agent, &["undo", "--yes"]).await.success();
+    assert_eq!(ids(&neuvector, ORDER).await, [2]);
+    assert!(!state(&neuvector).await.contains_key("group/quay-db"));
 }

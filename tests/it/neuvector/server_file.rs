@@ -1,6 +1,6 @@
 //! Tests `restore --from` with the files that NeuVector writes itself, without a fleet.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use neuvector_mock::{EXAMPLE_PASSWORD, InitialState};
 use proto_types::Code;
@@ -10,6 +10,7 @@ use tests::servers::neuvector::{NeuVector, STORE_SECRET};
 use tests::{Cli, text};
 
 use crate::neuvector::backup::{change, state};
+use crate::neuvector::restore::{ORDER, OVERWRITE, ids};
 
 async fn restore(neuvector: &NeuVector, file: &Path, parts: &[&[&str]]) -> CliOutput {
     let (admin, safety) = (neuvector.admin(), neuvector.directory().join("safety"));
@@ -76,4 +77,78 @@ async fn neuvector_exports_of_a_real_controller_are_restored_into_empty_controll
         restore(&neuvector, &data.join("small/full.multipart"), &[&access, &["--diff"]]).await;
     let totals = plan.success().json()["totals"].take();
     assert_eq!([&totals["create"], &totals["conflict"]], [0, 0], "{totals}");
+}
+
+/// Installs NeuVector with the live state of a case in the real data, and returns its directory.
+async fn install_case(test: &str, case: &str) -> Option<(NeuVector, PathBuf)> {
+    let data = tests::skip::data("neuvector-restores");
+    let data = data.inspect_err(|reason| tests::skip::skip(test, reason)).ok()?.join(case);
+    let read = |name: &str| std::fs::read(data.join(name)).expect("a file");
+    let neuvector = NeuVector::install(test, InitialState::Export(read("live.conf.gz"))).await?;
+    let secret = serde_json::from_slice(&read("store-secret.json")).expect("JSON");
+    neuvector.server.request("PUT", STORE_SECRET, Some(&secret)).await.expect("it is a Secret");
+    neuvector.put_keys(&neuvector.keys().await).await;
+    Some((neuvector, data))
+}
+
+#[tests::second_tier]
+async fn neuvector_real_rules_return_below_a_newer_deny_rule() {
+    let test = "neuvector_real_rules_return_below_a_newer_deny_rule";
+    let Some((neuvector, data)) = install_case(test, "rule-order").await else { return };
+    let (key, secret) = (neuvector.key_file("own", "admin").await, data.join("store-secret.json"));
+    let access = ["--neuvector-key-file", text(&key), "--neuvector-secret", text(&secret)];
+    let (before, file) = (state(&neuvector).await, data.join("backup.conf.gz"));
+    let done = restore(&neuvector, &file, &[&access, &["--include", "group/quay-web"]]).await;
+    let report = done.success().json();
+    assert_eq!(ids(&neuvector, ORDER).await, [110_001, 9, 1, 3, 4, 7, 5, 6, 8]);
+    // The webhook of the group's response rule is missing, and nothing else is.
+    assert!(report["warnings"][1].to_string().contains("webhook"), "{report}");
+    assert!(report["warnings"][2].is_null(), "{report}");
+    Cli::without_user().run(&["undo", "--yes"]).await.success();
+    assert_eq!(state(&neuvector).await, before);
+}
+
+#[tests::second_tier]
+async fn neuvector_export_older_than_the_password_has_working_advice() {
+    let test = "neuvector_export_older_than_the_password_has_working_advice";
+    let Some(neuvector) = NeuVector::install(test, InitialState::Example).await else { return };
+    let [files, secret, old, current] =
+        ["volume", "secret.json", "old", "current"].map(|name| neuvector.directory().join(name));
+    neuvector.controller().await.write_volume(&files);
+    std::fs::write(&secret, neuvector.server.get(STORE_SECRET).await.to_string()).expect("a file");
+    std::fs::write(&old, EXAMPLE_PASSWORD).expect("a file");
+    std::fs::write(&current, "Changed-Later-9").expect("a file");
+    let then = state(&neuvector).await;
+    neuvector.controller().await.set_password("admin", "Changed-Later-9");
+
+    let common = [&["--neuvector-secret", text(&secret)][..], &OVERWRITE].concat();
+    let advice = ["create a new API key", "--neuvector-key-file, together with"];
+    for (password, code) in [(&current, Code::KeyMissing), (&old, Code::PermissionDenied)] {
+        let login = ["--neuvector-password-file", text(password)];
+        restore(&neuvector, &files, &[&common, &login])
+            .await
+            .assert_refused("alone", code, &advice);
+    }
+    let key = neuvector.key_file("temporary", "admin").await;
+    let both = ["--neuvector-key-file", text(&key), "--neuvector-password-file", text(&old)];
+    restore(&neuvector, &files, &[&common, &both]).await.success();
+    assert_eq!(state(&neuvector).await, then);
+}
+
+#[tests::second_tier]
+async fn neuvector_policy_export_is_matched_by_its_store_secret() {
+    let test = "neuvector_policy_export_is_matched_by_its_store_secret";
+    let Some(neuvector) = NeuVector::install(test, InitialState::Example).await else { return };
+    let [file, secret] =
+        ["policy.conf", "secret.json"].map(|name| neuvector.directory().join(name));
+    let header = r#"{"version":"v5.6.0","kv_version":"1","sections":["policy"]}"#;
+    let group = &state(&neuvector).await["group/quay-web"];
+    std::fs::write(&file, format!("{header}\nobject/config/group/quay-web\n{group}\n"))
+        .expect("a file");
+    std::fs::write(&secret, neuvector.server.get(STORE_SECRET).await.to_string()).expect("a file");
+    let key = neuvector.key_file("own", "admin").await;
+    let common = ["--neuvector-key-file", text(&key), "--include", "group"];
+    let done = restore(&neuvector, &file, &[&common]).await;
+    done.assert_refused("unknown", Code::WrongCluster, &["--neuvector-secret"]);
+    restore(&neuvector, &file, &[&common, &["--neuvector-secret", text(&secret)]]).await.success();
 }

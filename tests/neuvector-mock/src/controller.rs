@@ -127,6 +127,13 @@ impl Controller {
         format!("{name}:{}", secret.expect("the key has a name"))
     }
 
+    /// Changes the password of a local user.
+    pub fn set_password(&self, user: &str, password: &str) {
+        self.store()
+            .kv
+            .amend(&format!("user/{user}"), &json!({"password_hash": crypto::hash(password)}));
+    }
+
     /// Writes the files of the persistent volume into a directory.
     pub fn write_volume(&self, dir: &Path) {
         export_format::write_volume(&self.store(), dir).expect("the volume can be written");
@@ -183,6 +190,7 @@ impl Controller {
             }
             Fault::ImportRejectsLogins(time) => store.replicas.reject_logins_for(time),
             Fault::ResourceMode { group, mode } => store.resource_modes.extend([(group, mode)]),
+            Fault::NextDeleteIsLost => store.loses_next_delete = true,
             Fault::EulaBroken(broken) => store.eula_broken = broken,
         }
     }

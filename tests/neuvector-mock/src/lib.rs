@@ -10,6 +10,7 @@ mod auth;
 mod controller;
 mod crypto;
 mod custom_resources;
+mod deletes;
 mod example;
 mod export_format;
 mod import;

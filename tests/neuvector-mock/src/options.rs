@@ -106,6 +106,8 @@ pub enum Fault {
     },
     /// All logins and API keys are rejected for this long, as they are after the purge of an import.
     ImportRejectsLogins(Duration),
+    /// The next `DELETE` of an object returns status 200, but deletes nothing.
+    NextDeleteIsLost,
     /// Whether `GET /v1/eula` returns 500.
     EulaBroken(bool),
     /// A custom resource sets the mode of a group, which takes effect one import late.

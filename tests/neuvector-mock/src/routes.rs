@@ -6,7 +6,7 @@ use crate::auth::{self, Caller};
 use crate::kv::{DENY, EXCEPTION, NETWORK, RESPONSE, text};
 use crate::store::ControllerState;
 use crate::wire::{HandlerResult, Reply, Request, ok, refuse, require_object};
-use crate::{export_format, import, rules, status, views, writes, yaml};
+use crate::{deletes, export_format, import, rules, status, views, writes, yaml};
 
 /// Handles a request to the REST port.
 pub(crate) fn handle_request(store: &mut ControllerState, request: &Request) -> Reply {
@@ -64,6 +64,7 @@ fn route(
         ("POST", ["v1", "file", kind @ ("group" | "admission"), "config"]) => {
             import::start(store, request, &caller, |_, request| yaml::read(kind, request))
         }
+        ("DELETE", _) if std::mem::take(&mut store.loses_next_delete) => ok(Value::Null),
         ("GET", _) => ok(read(store, request, &caller, path)?),
         _ => {
             let body = write(store, &request.json(), &caller, method, path)?;
@@ -162,6 +163,7 @@ fn write(
             let rule = rules::admission(kv, true, config)?;
             return Ok(json!({"rule": views::admission_rule(&rule)}));
         }
+        ("DELETE", ["v1", rest @ ..]) => deletes::delete(kv, rest),
         // The store Secret alert cannot be acknowledged, although the response is 200.
         ("POST", ["v1", "internal", "alert"]) => Ok(()),
         ("POST", ["v1", "group"]) | ("PATCH", ["v1", "group", _]) => {

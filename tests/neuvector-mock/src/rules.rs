@@ -43,6 +43,11 @@ pub(crate) fn response(kv: &Kv, old: &Value, given: &Value) -> Result<Value, Rep
     if rule["group"] != "" {
         require_group(kv, &rule["group"])?;
     }
+    if items(&rule["actions"]).contains(&json!("webhook")) {
+        let system = kv.get("system");
+        let exists = |name: &Value| items(&system["webhooks"]).iter().any(|it| it["name"] == *name);
+        require(items(&rule["webhooks"]).iter().all(exists), "there is no such webhook")?;
+    }
     let empty = [json!(""), json!([]), json!(false)];
     let fields = rule.as_object_mut().expect("an object");
     fields.retain(|name, field| name == "webhooks" || !empty.contains(field));

@@ -42,6 +42,7 @@ pub(crate) struct ControllerState {
     pub(crate) missed_locks: RepeatN<(Vec<String>, Duration)>,
     pub(crate) next_import: ImportFaults,
     pub(crate) eula_broken: bool,
+    pub(crate) loses_next_delete: bool,
     /// The mode that a custom resource sets, by group.
     pub(crate) resource_modes: BTreeMap<String, String>,
 }
@@ -71,6 +72,7 @@ impl ControllerState {
             missed_locks: std::iter::repeat_n(Default::default(), 0),
             next_import: ImportFaults::default(),
             eula_broken: false,
+            loses_next_delete: false,
             resource_modes: BTreeMap::new(),
         };
         match start.state {

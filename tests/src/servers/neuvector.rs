@@ -163,14 +163,14 @@ impl NeuVector {
         let starts = self.starts();
         self.node.scale(replicas).await;
         match replicas {
-            0 => {
-                until_true("they have stopped", async || {
-                    self.node.controller.read().await.is_none()
-                })
-                .await
-            }
+            0 => until_true("they have stopped", async || self.is_stopped().await).await,
             _ => self.await_start(starts + 1).await,
         }
+    }
+
+    /// Returns whether no controller is running.
+    pub async fn is_stopped(&self) -> bool {
+        self.node.controller.read().await.is_none()
     }
 
     /// Deletes all pods at once.

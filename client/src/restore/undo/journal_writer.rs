@@ -150,7 +150,8 @@ impl<'a> JournalWriter<'a> {
         part: &dyn TargetRestore,
     ) -> Result<()> {
         let Some(record) = part.journal_result().await? else { return Ok(()) };
-        self.store(record, JournalFile::Result, directory, index).await
+        let role = if record.written.is_some() { JournalFile::Record } else { JournalFile::Result };
+        self.store(record, role, directory, index).await
     }
 
     /// Encrypts a record with the keys of the restored backup.

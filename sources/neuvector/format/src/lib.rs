@@ -16,7 +16,7 @@ mod store_secret;
 mod summary;
 mod validation;
 
-pub use access::{ApiKey, ApiKeyStatus, has_password};
+pub use access::{ApiKey, ApiKeyStatus, has_password, revives_credential};
 pub use compare::import_effects::ImportSideEffect;
 pub use compare::resource_policy::ResourcePolicyDifference;
 pub use compare::volatile::is_volatile_key;
@@ -27,6 +27,9 @@ pub use encrypted_field::{EncryptedField, FieldDecryptError, FieldDecryptor, Fie
 pub use error::{BYTES_MAX, NeuVectorFileError};
 pub use export::version::{ADVISORY, NeuVectorVersion};
 pub use export::{Export, Header, VERSION_FILE};
+pub use partial_restore::deletion::DeletionPlan;
+pub use partial_restore::references::dangling_references;
+pub use partial_restore::rule_order::RuleOrder;
 pub use partial_restore::{InclusionReason, PartialRestore, PartialRestoreEntry};
 pub use public_fields::is_public_field;
 pub use store_secret::{KEY_BYTES, SECRET_NAME, StoreSecret};

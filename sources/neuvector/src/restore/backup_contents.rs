@@ -151,6 +151,7 @@ impl<'p> NeuVectorRestoreInput<'p> {
             cluster: connection.uid.clone(),
             marks: secret.as_ref().map(NeuVectorInstallation::marks_of).unwrap_or_default(),
             is_complete: false,
+            has_seen_webhooks: false,
         };
         // Restoring the safety file needs credentials that work both after this restore and after
         // its own.

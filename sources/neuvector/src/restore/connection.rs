@@ -152,6 +152,9 @@ impl<'t> NeuVectorConnection<'t> {
             }
             None if is_other => {
                 let problem = match is_unknown {
+                    true if input.backup.secret.is_none() => {
+                        format!("cannot tell whether the export was taken from cluster {name:?}")
+                    }
                     true => format!(
                         "cannot tell whether the export was taken from cluster {name:?}, because \
                          namespace {} there does not have the export's store Secret",
@@ -159,16 +162,25 @@ impl<'t> NeuVectorConnection<'t> {
                     ),
                     false => format!("the backup was not taken from cluster {name:?}"),
                 };
+                let hint = match is_unknown && input.backup.secret.is_none() {
+                    true => {
+                        ". If the export is from this cluster, pass its store Secret with --neuvector-secret"
+                    }
+                    false => "",
+                };
                 let message = format!(
-                    "{problem}; nothing was changed. NeuVector's vendor advises against this \
-                     restore: {OTHER_CLUSTER_WARNING}. A rebuilt cluster also counts as another one"
+                    "{problem}; nothing was changed. NeuVector's vendor advises against restoring \
+                     into another cluster: {OTHER_CLUSTER_WARNING}. A rebuilt cluster also counts \
+                     as another one{hint}"
                 );
                 let error = RestoreError::Target {
                     code: Code::WrongCluster,
                     remedy: None,
                     source: message.into(),
                 };
-                return Err(error.because(FailureReason::OtherCluster.with_step(name)));
+                return Err(error
+                    .with_flags_in(hint)
+                    .because(FailureReason::OtherCluster.with_step(name)));
             }
             _ => {}
         }
@@ -356,10 +368,21 @@ impl<'t> NeuVectorConnection<'t> {
                      credentials",
                     controller.address()
                 ),
-                "if an import is running, retry when it has finished. Otherwise, pass an API key \
-                 with the admin role with --neuvector-key-file, or the `admin` \
-                 password with --neuvector-password-file. An attempt without either may count \
-                 as a failed login, and five failed logins lock the `admin` account",
+                match self.target.login {
+                    Some(_) => {
+                        "five failed logins lock the `admin` account. For a partial restore, pass \
+                         its current password. For a full restore after a password change, create \
+                         a new API key with the admin role in the NeuVector console, and pass it \
+                         with --neuvector-key-file, together with the password from the time of \
+                         the backup in --neuvector-password-file"
+                    }
+                    None => {
+                        "if an import is running, retry when it has finished. Otherwise, pass an \
+                         API key with the admin role with --neuvector-key-file, or the `admin` \
+                         password with --neuvector-password-file. An attempt without either may \
+                         count as a failed login, and five failed logins lock the `admin` account"
+                    }
+                },
             ),
         }
     }
@@ -372,8 +395,9 @@ pub(super) fn key_conflict(number: u32) -> RestoreError {
          was imported. Replacing the Secret while controllers are running breaks their \
          admission webhooks at the next restart"
     );
-    let remedy = "if NeuVector recreated the Secret while the controllers were running, restore the old \
-     Secret (see docs/neuvector.md). For a partial restore, pass --keep-sessions. For a full \
-     restore, stop all controllers, empty their volume, delete the Secret, then retry";
+    let remedy = "if NeuVector recreated the Secret, stop all controllers before you restore the old one \
+     (see \"The store Secret\" in docs/neuvector.md). Otherwise, for a partial restore, pass \
+     --keep-sessions. For a full restore, stop all controllers, empty their volume, delete the \
+     Secret, then retry";
     refusal(Code::WrongKey, message, remedy)
 }

@@ -7,8 +7,8 @@ use std::time::Duration;
 use backup::history::HistoryItemFilter;
 use backup::opened::OpenedBackup;
 use backup::restore::{
-    Fence, ItemDifference, JournalRecord, PlannedItemView, RestoreError, RestoreRun, RestoreStep,
-    ReviewedState, SafetyCopy, TargetReport, TargetRestore,
+    Fence, ItemDifference, ItemReport, JournalRecord, PlannedItemView, RestoreError, RestoreRun,
+    RestoreStep, ReviewedState, SafetyCopy, TargetReport, TargetRestore, UndoItem,
 };
 use proto::env::{BoxFuture, Env};
 use proto_types::Code;
@@ -97,6 +97,15 @@ impl RestoreLock {
         }
     }
 
+    /// Observes the Lease again if an earlier part has held it. The caller must check again that its
+    /// keys are as planned.
+    async fn take_over(&mut self) -> Result<(), RestoreError> {
+        match self.lease.as_mut().filter(|_| self.is_second) {
+            Some(lease) => lease.observe_again().await.map_err(restore_error),
+            None => Ok(()),
+        }
+    }
+
     async fn release(&self) {
         if let Some(lease) = &self.lease {
             lease.release().await;
@@ -158,6 +167,10 @@ impl TargetRestore for ExclusiveRestore<'_> {
         self.inner.warnings().into_iter().chain(self.lock.warning.get().cloned()).collect()
     }
 
+    fn applied_rules(&self) -> Vec<String> {
+        self.inner.applied_rules()
+    }
+
     fn is_indivisible(&self) -> bool {
         self.inner.is_indivisible()
     }
@@ -180,6 +193,7 @@ impl TargetRestore for ExclusiveRestore<'_> {
 
     fn follow_earlier_part(&mut self) {
         self.lock.is_second = true;
+        self.inner.follow_earlier_part();
     }
 
     fn logs_writes(&self) -> bool {
@@ -212,15 +226,29 @@ impl TargetRestore for ExclusiveRestore<'_> {
 
     fn apply<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, ()> {
         Box::pin(async move {
-            if let Some(lease) = self.lock.lease.as_mut().filter(|_| self.lock.is_second) {
-                // The part checks again that its keys are as planned.
-                lease.observe_again().await.map_err(restore_error)?;
-            }
+            self.lock.take_over().await?;
             let fence = LockFence(&self.lock, run.fence);
             let run = RestoreRun { fence: Some(&fence), ..run.clone() };
             let applied = self.lock.during(self.inner.apply(&run)).await;
             self.lock.release().await;
             applied
+        })
+    }
+
+    fn journal_result(&self) -> RestoreStep<'_, Option<JournalRecord>> {
+        self.inner.journal_result()
+    }
+
+    fn review_deletions(&self, created: Vec<&mut UndoItem>, reverted: &[String]) {
+        self.inner.review_deletions(created, reverted);
+    }
+
+    fn delete<'a>(&'a mut self, paths: &'a [&'a str]) -> RestoreStep<'a, Vec<ItemReport>> {
+        Box::pin(async move {
+            self.lock.take_over().await?;
+            let failed = self.lock.during(self.inner.delete(paths)).await;
+            self.lock.release().await;
+            failed
         })
     }
 

@@ -3,10 +3,12 @@
 
 mod backup_contents;
 mod connection;
+mod deletion;
 mod failover;
 mod full;
 mod lines;
 mod lock;
+mod notices;
 mod partial;
 mod resources;
 mod rest_api;

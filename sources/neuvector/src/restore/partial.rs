@@ -1,16 +1,16 @@
 //! Partial restore of selected keys and their dependencies into running controllers. A reduced
 //! import writes them byte for byte and purges nothing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use backup::restore::{
     FailureReason, ItemDifference, ItemOutcome, ItemReport, JournalRecord, PlannedItemView,
     RestoreAction, RestoreError, RestoreRun, RestoreStep, ReviewedState, SafetyCopy, TargetReport,
-    TargetRestore,
+    TargetRestore, UndoItem, WriteResult,
 };
 use neuvector_format::{
-    EncryptedField, Export, FieldDecryptError, FieldEncryption, InclusionReason, KeyComparison,
-    PartialRestoreEntry, endpoint,
+    EncryptedField, Export, ExportPair, FieldDecryptError, FieldEncryption, InclusionReason,
+    KeyComparison, PartialRestoreEntry, RuleOrder, endpoint,
 };
 use proto_types::Code;
 use source_http::{ServerPlanEntry, refusal};
@@ -21,17 +21,18 @@ use super::connection::{
     ControllerLoginState, ControllerSession, NeuVectorConnection, RequiredAccess, key_conflict,
     with_remedy,
 };
+use super::resources::first_names;
 use super::rest_api::RestApiRestore;
-use super::{TARGET_NAME, lines};
+use super::{TARGET_NAME, lines, notices};
 
 const IMPORTS_MAX: u32 = 3;
 
 pub(super) struct PartialNeuVectorRestore<'p> {
-    input: NeuVectorRestoreInput<'p>,
-    connection: NeuVectorConnection<'p>,
+    pub(super) input: NeuVectorRestoreInput<'p>,
+    pub(super) connection: NeuVectorConnection<'p>,
     /// The live export at planning time.
-    live: Export,
-    part: neuvector_format::PartialRestore,
+    pub(super) live: Export,
+    pub(super) part: neuvector_format::PartialRestore,
     /// One line per piece.
     lines: Vec<ServerPlanEntry>,
     /// Lines for merged lists, and for the Secret if keys are added to it.
@@ -39,10 +40,24 @@ pub(super) struct PartialNeuVectorRestore<'p> {
     warnings: Vec<String>,
     /// Whether keys from the backup must be added to the live Secret.
     adds_keys: bool,
+    /// The order of the rules as the plan shows it.
+    orders: Vec<RuleOrder>,
+    /// Whether another part of the same plan writes first, so that the order may change.
+    follows_other: bool,
+    is_reversible: bool,
     report: TargetReport,
+    result: Option<WrittenKeys>,
 }
 
-async fn authenticate(
+/// The configuration after a partial restore.
+pub(super) struct WrittenKeys {
+    /// The verification export.
+    pub(super) found: Export,
+    /// The keys of the rules to which the REST API assigned new IDs, by their planned keys.
+    pub(super) renamed: HashMap<String, String>,
+}
+
+pub(super) async fn authenticate(
     connection: &NeuVectorConnection<'_>,
     need: RequiredAccess,
 ) -> Result<ControllerSession, RestoreError> {
@@ -110,12 +125,16 @@ pub(super) async fn plan<'p>(
         others,
         warnings,
         adds_keys: false,
+        orders: Vec::new(),
+        follows_other: false,
+        is_reversible: false,
         report,
+        result: None,
     };
     if keys.connection.target.keeps_sessions {
         let by_rest = RestApiRestore { input: &keys.input, part: &keys.part };
         keys.warnings.extend(by_rest.plan(&keys.live, &mut keys.lines));
-        return Ok(keys);
+        return Ok(keys.with_effects());
     }
     let reduced = keys.part.reduced(&keys.written(), &keys.live);
     let is_encrypted = EncryptedField::all(&reduced)
@@ -130,9 +149,8 @@ pub(super) async fn plan<'p>(
             )
         }));
     }
-    let targets: std::collections::BTreeSet<&String> =
-        keys.part.pieces.iter().map(|piece| &piece.target).collect();
-    for key in reduced.pairs.keys().filter(|key| !targets.contains(key)) {
+    let targets = keys.targets();
+    for key in Vec::from_iter(reduced.pairs.keys().filter(|key| !targets.contains(key))) {
         let line =
             ServerPlanEntry::new(&endpoint::path_of(key), "key", RestoreAction::Adjust, "merged");
         keys.others.push(ServerPlanEntry {
@@ -146,7 +164,7 @@ pub(super) async fn plan<'p>(
         keys.warnings
             .push(format!("{}. Pass --keep-sessions to keep users logged in", lines::LOGGED_OUT));
     }
-    Ok(keys)
+    Ok(keys.with_effects())
 }
 
 fn line(
@@ -192,6 +210,61 @@ impl PartialNeuVectorRestore<'_> {
         all.filter(|(_, line)| line.action.writes()).map(|(piece, _)| piece).collect()
     }
 
+    fn targets(&self) -> BTreeSet<&String> {
+        self.part.pieces.iter().map(|piece| &piece.target).collect()
+    }
+
+    /// Adds the effects that the plan lines do not show. Conflicts count as overwritten.
+    fn with_effects(mut self) -> Self {
+        let all = self.part.pieces.iter().zip(&self.lines);
+        let due =
+            all.filter(|(_, line)| line.action.writes() || line.action == RestoreAction::Conflict);
+        let due: Vec<&PartialRestoreEntry> = due.map(|(piece, _)| piece).collect();
+        let (wanted, live, mut after) = (&self.part.wanted, &self.live, self.live.clone());
+        after.pairs.extend(self.part.reduced(&due, live).pairs);
+        let orders = self.part.rule_orders(&due, live, self.connection.target.keeps_sessions);
+        let mut warnings =
+            Vec::from_iter(orders.iter().filter_map(|it| notices::overtaken_rules(it, live)));
+        warnings.extend(notices::missing_dependencies([wanted, live, &after], &self.targets()));
+        let keys = || due.iter().map(|piece| &piece.target);
+        warnings.extend(notices::revived_credentials(ExportPair { wanted, found: live }, keys()));
+        let (overwritten, created) = keys().cloned().partition(|key| live.pairs.contains_key(key));
+        let kept =
+            Vec::from_iter(self.deletion_plan(&after, created, &overwritten).kept.into_keys());
+        if !kept.is_empty() {
+            warnings
+                .push(format!("an undo cannot delete these created items: {}", first_names(&kept)));
+        }
+        (self.is_reversible, self.orders) = (kept.len() < due.len(), orders);
+        self.warnings.extend(warnings);
+        self
+    }
+
+    /// Returns a key that has changed since planning, and that the restore would overwrite or overtake.
+    fn changed_key(&self, live: &Export, orders: &[RuleOrder]) -> Option<String> {
+        let (written, mut opener) = (self.written(), self.input.opener.borrow_mut());
+        let is_changed = |key: &String| {
+            let old = self.live.pairs.get(key).map_or("", String::as_str);
+            live.pairs.get(key).is_some_and(|new| {
+                !neuvector_format::changes(key, old, new, &mut opener).is_empty()
+            })
+        };
+        let shown: BTreeSet<&String> = self.orders.iter().flat_map(|it| &it.overtaken).collect();
+        let mut overtaken = orders.iter().flat_map(|order| &order.overtaken);
+        let unannounced =
+            overtaken.find(|key| !shown.contains(key)).filter(|_| !self.follows_other);
+        written.iter().map(|piece| piece.target.clone()).find(is_changed).or(unannounced.cloned())
+    }
+
+    /// Returns the journal's record of the keys as they are in `export`.
+    fn journal_record(&self, export: Export) -> Result<JournalRecord, RestoreError> {
+        let secret = self.input.backup.secret.clone();
+        JournalRecord::of_server_items(
+            self,
+            self.input.safety_source(export, secret, &self.connection),
+        )
+    }
+
     /// Returns the outcome of each piece, verified against a second export.
     fn verify(&self, found: &Export) -> Vec<ItemReport> {
         let all = self.part.compare_entries(found, &mut self.input.opener.borrow_mut());
@@ -208,7 +281,7 @@ impl PartialNeuVectorRestore<'_> {
         &self,
         mut live: Export,
         run: &RestoreRun<'_>,
-    ) -> Result<TargetReport, RestoreError> {
+    ) -> Result<(TargetReport, WrittenKeys), RestoreError> {
         if let Some(secret) = self.input.backup.secret.as_ref().filter(|_| self.adds_keys) {
             self.connection.add_keys(secret).await?;
         }
@@ -253,31 +326,20 @@ impl PartialNeuVectorRestore<'_> {
             }
         }
         report.remarks.push("all users were logged out of the NeuVector console".to_owned());
-        Ok(report)
+        Ok((report, WrittenKeys { found: live, renamed: HashMap::new() }))
     }
 
-    async fn execute(&self, run: &RestoreRun<'_>) -> Result<TargetReport, RestoreError> {
-        let written = self.written();
-        if written.is_empty() {
+    async fn execute(&mut self, run: &RestoreRun<'_>) -> Result<TargetReport, RestoreError> {
+        if self.written().is_empty() {
             return Ok(TargetReport {
                 items: self.lines.iter().map(ServerPlanEntry::as_planned).collect(),
                 ..TargetReport::default()
             });
         }
         let live = fetch_live_export(&self.connection, RequiredAccess::Write, &self.live).await?;
-        let values = |of: &'_ Export| -> BTreeMap<String, String> {
-            let pair = |piece: &&PartialRestoreEntry| {
-                Some((piece.target.clone(), of.pairs.get(&piece.target)?.clone()))
-            };
-            written.iter().filter_map(pair).collect()
-        };
-        let (before, now) = (values(&self.live), values(&live));
-        let is_changed = |(key, value): &(&String, &String)| {
-            let old = before.get(*key).map_or("", String::as_str);
-            !neuvector_format::changes(key, old, value, &mut self.input.opener.borrow_mut())
-                .is_empty()
-        };
-        if let Some((key, _)) = now.iter().find(is_changed) {
+        let keeps_sessions = self.connection.target.keeps_sessions;
+        let orders = self.part.rule_orders(&self.written(), &live, keeps_sessions);
+        if let Some(key) = self.changed_key(&live, &orders) {
             let message = format!(
                 "{key} was modified after the restore was planned; NeuVector was not changed"
             );
@@ -285,7 +347,7 @@ impl PartialNeuVectorRestore<'_> {
         }
         let paths = || lines::written_paths(self.lines.iter().chain(&self.others));
         paths().for_each(|path| run.writes.begin(path));
-        let report = if self.connection.target.keeps_sessions {
+        let (mut report, result) = if keeps_sessions {
             let controller_session = authenticate(&self.connection, RequiredAccess::Write).await?;
             let report = RestApiRestore { input: &self.input, part: &self.part }
                 .send(&self.connection, &controller_session, &live, &self.lines)
@@ -293,9 +355,19 @@ impl PartialNeuVectorRestore<'_> {
             controller_session.close().await;
             report?
         } else {
-            self.by_import(live, run).await?
+            self.by_import(live.clone(), run).await?
         };
         run.writes.finish_batch(paths(), &report);
+        for path in result.renamed.values().map(|key| endpoint::path_of(key)) {
+            run.writes.finish(path.as_bytes(), WriteResult::Written);
+        }
+        let exports = [&self.part.wanted, &live, &result.found];
+        report.notes.extend(notices::missing_dependencies(exports, &self.targets()));
+        for order in orders.iter().filter(|order| !self.orders.contains(order)) {
+            report.notes.push(notices::resulting_order(order));
+            report.notes.extend(notices::overtaken_rules(order, &live));
+        }
+        self.result = Some(result);
         Ok(report)
     }
 }
@@ -325,13 +397,19 @@ impl TargetRestore for PartialNeuVectorRestore<'_> {
     }
 
     fn warnings(&self) -> Vec<String> {
-        let creates = self.lines.iter().any(|line| line.action == RestoreAction::Create);
-        let warning = "an undo cannot delete the items that this restore creates; only NeuVector's console can";
-        self.warnings.iter().cloned().chain(creates.then(|| warning.to_owned())).collect()
+        self.warnings.clone()
+    }
+
+    fn applied_rules(&self) -> Vec<String> {
+        self.orders.iter().map(notices::resulting_order).collect()
     }
 
     fn is_reversible(&self) -> bool {
-        self.lines.iter().any(|line| line.action == RestoreAction::Overwrite)
+        self.is_reversible
+    }
+
+    fn follow_earlier_part(&mut self) {
+        self.follows_other = true;
     }
 
     fn logs_writes(&self) -> bool {
@@ -359,9 +437,32 @@ impl TargetRestore for PartialNeuVectorRestore<'_> {
     }
 
     fn journal_plan(&self) -> RestoreStep<'_, Option<JournalRecord>> {
-        let (export, secret) = (self.part.wanted.clone(), self.input.backup.secret.clone());
-        let written = self.input.safety_source(export, secret, &self.connection);
-        Box::pin(async { JournalRecord::of_server_items(self, written).map(Some) })
+        Box::pin(async { self.journal_record(self.part.wanted.clone()).map(Some) })
+    }
+
+    /// The REST API assigns its own IDs and timestamps, by which an undo must recognize the items.
+    fn journal_result(&self) -> RestoreStep<'_, Option<JournalRecord>> {
+        Box::pin(async {
+            let result = self.result.as_ref().filter(|_| self.connection.target.keeps_sessions);
+            let Some(WrittenKeys { found, renamed }) = result else { return Ok(None) };
+            let mut export = self.part.wanted.clone();
+            export.pairs.extend(found.pairs.clone());
+            let existed = |piece: &PartialRestoreEntry| {
+                let key = renamed.get(&piece.target).unwrap_or(&piece.target);
+                (endpoint::path_of(key), self.live.pairs.contains_key(key))
+            };
+            let mut record = self.journal_record(export)?;
+            record.set_index(&BTreeMap::from_iter(self.written().into_iter().map(existed)))?;
+            Ok(Some(record))
+        })
+    }
+
+    fn review_deletions(&self, created: Vec<&mut UndoItem>, reverted: &[String]) {
+        self.review_created(created, reverted);
+    }
+
+    fn delete<'a>(&'a mut self, paths: &'a [&'a str]) -> RestoreStep<'a, Vec<ItemReport>> {
+        Box::pin(self.delete_created(paths))
     }
 
     fn apply<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, ()> {

@@ -13,11 +13,11 @@ use source_http::{ServerPlanEntry, ServerResponse};
 
 use super::backup_contents::NeuVectorRestoreInput;
 use super::connection::{ControllerSession, NeuVectorConnection};
-use super::partial::reliable_export;
+use super::partial::{WrittenKeys, reliable_export};
 
 /// Retry limit for 404 responses. A controller registers a new group and creates its profiles
 /// shortly after it responds.
-const LAG_MAX: Duration = Duration::from_secs(5);
+pub(super) const LAG_MAX: Duration = Duration::from_secs(5);
 
 pub(super) struct RestApiRestore<'a> {
     pub(super) input: &'a NeuVectorRestoreInput<'a>,
@@ -153,7 +153,7 @@ impl RestApiRestore<'_> {
         controller_session: &ControllerSession,
         before: &Export,
         lines: &[ServerPlanEntry],
-    ) -> Result<TargetReport, RestoreError> {
+    ) -> Result<(TargetReport, WrittenKeys), RestoreError> {
         let all = || self.part.pieces.iter().zip(lines);
         let mut written: Vec<&PartialRestoreEntry> =
             all().filter(|(_, line)| line.action.writes()).map(|(piece, _)| piece).collect();
@@ -214,11 +214,11 @@ impl RestApiRestore<'_> {
             }
         };
         let notes = vec!["the restored keys match the backup, except as noted in the plan; no users were logged out".to_owned()];
-        Ok(TargetReport {
-            items: all().zip(comparison).map(ended).collect(),
-            notes,
-            ..TargetReport::default()
-        })
+        let items = all().zip(comparison).map(ended).collect();
+        Ok((
+            TargetReport { items, notes, ..TargetReport::default() },
+            WrittenKeys { found, renamed },
+        ))
     }
 }
 

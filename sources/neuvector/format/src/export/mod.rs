@@ -277,6 +277,11 @@ impl Export {
         self.pairs.values().any(|value| cfg_type_of(&parsed(value)) == CRD_DEFINED)
     }
 
+    /// Returns whether admission control is enabled.
+    pub fn has_admission_control(&self) -> bool {
+        self.value("admission_control/default/state")["enable"] == true
+    }
+
     fn lines(&self, is_wanted: impl Fn(&str) -> bool) -> String {
         let mut pairs: Vec<_> = self.pairs.iter().filter(|(key, _)| is_wanted(key)).collect();
         pairs.sort_by_cached_key(|(key, _)| endpoint::export_position(key));

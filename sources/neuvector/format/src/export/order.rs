@@ -6,7 +6,7 @@ use std::collections::{BTreeSet, HashMap};
 use serde_json::value::RawValue;
 
 use crate::Export;
-use crate::export::{CRD_DEFINED, FEDERATED, USER_DEFINED, cfg_type_of, parsed};
+use crate::export::{CRD_DEFINED, FEDERATED, LEARNED, USER_DEFINED, cfg_type_of, parsed};
 
 pub(crate) const NETWORK_RULES: &str = "policy/default/rule/";
 const NETWORK_LIST: &str = "policy/default/ziprules";
@@ -84,6 +84,12 @@ pub(crate) fn heads(export: &Export, list: &str) -> Vec<RuleListEntry> {
     Vec::<&RawValue>::into_iter(all.unwrap_or_default()).filter_map(head).collect()
 }
 
+/// Returns the keys of the rules in an order list.
+pub(crate) fn keys(heads: &[RuleListEntry], list: &str) -> Vec<String> {
+    let folder = list.replacen("/ziprules", "/rule", 1).replacen("/rules", "/rule", 1);
+    heads.iter().map(|head| format!("{folder}/{}", head.id)).collect()
+}
+
 pub(crate) fn text(heads: &[RuleListEntry]) -> String {
     format!("[{}]", heads.iter().map(|head| &*head.text).collect::<Vec<_>>().join(","))
 }
@@ -115,8 +121,8 @@ pub(crate) fn out_of_place(
     moved
 }
 
-/// Returns the live list with each rule in `moved` placed after its predecessor in `past`. All
-/// other rules keep their order.
+/// Returns the live list with each rule in `moved` placed after its predecessor in `backup`, and
+/// after the newer rules that directly follow it. All other rules keep their order.
 pub(crate) fn merged(
     live: &[RuleListEntry],
     backup: &[RuleListEntry],
@@ -126,15 +132,29 @@ pub(crate) fn merged(
         live.iter().filter(|head| !moved.contains(&head.id)).collect();
     let places: HashMap<u64, usize> = retained.iter().map(|head| head.id).zip(0..).collect();
     // Rules without a predecessor go before their first remaining successor.
-    let mut gap = backup.iter().find_map(|head| places.get(&head.id)).copied().unwrap_or(0);
+    let mut next_gap = [0, 1, 2].map(|rank| {
+        let mut alike = backup.iter().filter(|head| head.rank() == rank);
+        alike.find_map(|head| places.get(&head.id)).copied().unwrap_or(0)
+    });
+    // A newer learned rule may only exist because the restored rule was missing, so it is no reason
+    // to move down.
+    let known: BTreeSet<u64> = backup.iter().map(|head| head.id).collect();
+    let mut below_newer: Vec<usize> = (0..=retained.len()).collect();
+    for (at, head) in retained.iter().enumerate().rev() {
+        if !known.contains(&head.id) && (head.maker != LEARNED || below_newer[at + 1] > at + 1) {
+            below_newer[at] = below_newer[at + 1];
+        }
+    }
     let past_higher = [0, 1, 2]
         .map(|rank| retained.iter().rposition(|head| head.rank() < rank).map_or(0, |at| at + 1));
     let mut gaps: Vec<Vec<&RuleListEntry>> = vec![Vec::new(); retained.len() + 1];
     for head in backup {
+        let rank = usize::from(head.rank());
         match places.get(&head.id) {
-            Some(place) => gap = place + 1,
+            Some(place) => next_gap[rank] = place + 1,
             None if moved.contains(&head.id) => {
-                gaps[gap.max(past_higher[usize::from(head.rank())])].push(head);
+                let gap = next_gap[rank].max(past_higher[rank]);
+                gaps[if rank == 2 { below_newer[gap] } else { gap }].push(head);
             }
             None => {}
         }

@@ -4,13 +4,15 @@
 //! The reduced export purges nothing. Its order lists are the live lists with the restored rules
 //! reinserted.
 
+pub(crate) mod deletion;
+pub(crate) mod references;
 mod rule_ids;
+pub(crate) mod rule_order;
 mod sensor;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use serde_json::Value;
-
+use self::references::references;
 use crate::endpoint::{self, PER_GROUP};
 use crate::export::{CRD_DEFINED, FEDERATED, cfg_type_of, order};
 use crate::{Export, ExportPair, FieldDecryptor, Header, KeyComparison};
@@ -69,6 +71,9 @@ impl PartialRestore {
         };
         let pieces = reasons.into_iter().map(piece).collect();
         let mut part = Self { pieces, wanted: rule_ids::renumbered(backup, &targets) };
+        for (list, ids) in by_list(part.pieces.iter()) {
+            rule_ids::remove_reused(&mut part.wanted, live, &list, &ids);
+        }
         let all = part.compare_entries(live, opener);
         part.pieces
             .iter_mut()
@@ -107,6 +112,17 @@ impl PartialRestore {
         self.pieces.iter().map(of).collect()
     }
 
+    /// Returns a live order list with the rules `ids` in their restored places.
+    fn merged_list(
+        &self,
+        list: &str,
+        ids: &BTreeSet<u64>,
+        live: &Export,
+    ) -> Vec<order::RuleListEntry> {
+        let [now, backup] = [live, &self.wanted].map(|of| order::heads(of, list));
+        order::merged(&now, &backup, &order::out_of_place(&now, &backup, ids))
+    }
+
     /// Builds an export that writes only the `written` keys into `live`.
     pub fn reduced(&self, written: &[&PartialRestoreEntry], live: &Export) -> Export {
         let pair = |piece: &&PartialRestoreEntry| self.wanted.pairs.get_key_value(&piece.target);
@@ -142,10 +158,8 @@ impl PartialRestore {
     ) -> HashMap<String, (usize, Option<u64>)> {
         let mut by_id = HashMap::new();
         for (list, ids) in by_list(written.iter().copied()) {
-            let [now, backup] = [live, &self.wanted].map(|of| order::heads(of, &list));
             let mut last = None;
-            let merged = order::merged(&now, &backup, &order::out_of_place(&now, &backup, &ids));
-            for (place, head) in merged.into_iter().enumerate() {
+            for (place, head) in self.merged_list(&list, &ids, live).into_iter().enumerate() {
                 by_id.insert((list.clone(), head.id), (place, last.replace(head.id)));
             }
         }
@@ -195,16 +209,6 @@ fn obstacle(key: &str, backup: &Export, live: &Export) -> Option<&'static str> {
     }
 }
 
-/// Returns the groups that a rule references.
-fn groups_of(key: &str, value: &Value) -> Vec<String> {
-    let fields: &[&str] = match endpoint::split(key).0 {
-        "policy" => &["from", "to"],
-        "response_rule" => &["group"],
-        _ => &[],
-    };
-    fields.iter().filter_map(|field| value[field].as_str()).map(str::to_owned).collect()
-}
-
 fn reasons(
     backup: &Export,
     live: &Export,
@@ -226,27 +230,21 @@ fn reasons(
     let mut reasons: BTreeMap<String, InclusionReason> =
         chosen.map(|key| (key.clone(), InclusionReason::Chosen)).collect();
     let groups: BTreeSet<String> =
-        reasons.keys().filter_map(|key| key.strip_prefix("group/")).map(str::to_owned).collect();
+        reasons.keys().filter(|key| key.starts_with("group/")).cloned().collect();
     for key in all().filter(|_| !groups.is_empty()) {
-        let (endpoint, name) = endpoint::split(key);
-        let is_its = PER_GROUP.contains(&endpoint) && groups.contains(name)
-            || groups_of(key, &backup.value(key)).iter().any(|group| groups.contains(group));
-        if is_its && obstacle(key, backup, live).is_none() {
+        if !references(backup, key).is_disjoint(&groups) && obstacle(key, backup, live).is_none() {
             reasons.entry(key.clone()).or_insert(InclusionReason::OfGroup);
         }
     }
     let mut left: Vec<String> = reasons.keys().cloned().collect();
     while let Some(key) = left.pop() {
-        let (value, (endpoint, name)) = (backup.value(&key), endpoint::split(&key));
-        let mut groups = groups_of(&key, &value);
-        groups.extend(PER_GROUP.contains(&endpoint).then(|| name.to_owned()));
-        groups.retain(|group| !live.pairs.contains_key(&format!("group/{group}")));
-        let of_groups = groups.iter().flat_map(|group| PER_GROUP.map(|of| format!("{of}/{group}")));
-        let in_namespaces =
-            value["role_domains"].as_object().into_iter().flat_map(|roles| roles.keys());
-        let roles = value["role"].as_str().into_iter().chain(in_namespaces.map(String::as_str));
-        let role = roles.map(|role| format!("user_role/{role}"));
-        for needed in of_groups.chain(sensor::used_by(&key, &value)).chain(role) {
+        let mut missing = references(backup, &key);
+        missing.insert(key);
+        missing.retain(|needed| !live.pairs.contains_key(needed));
+        let groups = missing.iter().filter_map(|needed| needed.strip_prefix("group/"));
+        let profiles =
+            Vec::from_iter(groups.flat_map(|group| PER_GROUP.map(|of| format!("{of}/{group}"))));
+        for needed in missing.into_iter().chain(profiles) {
             let is_missing = !live.pairs.contains_key(&needed) && !reasons.contains_key(&needed);
             if is_missing && can_be(&needed) {
                 reasons.insert(needed.clone(), InclusionReason::Needed);

@@ -3,7 +3,7 @@
 //! NeuVector reuses the IDs of deleted rules. The newer rule keeps the ID, and the restored rule
 //! gets either the ID from an earlier restore or a free one.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
 
 use serde_json::Value;
@@ -45,6 +45,33 @@ fn is_different_rule(key: &str, was: &Value, is: &Value) -> bool {
         "policy" => differs("created_at") && content(key, was) != content(key, is),
         "response_rule" => differs("event") || differs("group"),
         _ => differs("comment") && was["criteria"][0]["name"] != is["criteria"][0]["name"],
+    }
+}
+
+/// Returns whether a rule matches or acts differently than it did.
+pub(crate) fn is_edited(key: &str, was: &Value, is: &Value) -> bool {
+    let fields = ["applications", "Disable", "disable", "rule_mode", "containers"];
+    content(key, was) != content(key, is) || fields.iter().any(|field| was[field] != is[field])
+}
+
+/// Removes the unselected rules whose IDs were reused from an order list, so that the newer rules
+/// are not mistaken for the neighbors of a restored one.
+pub(crate) fn remove_reused(
+    wanted: &mut Export,
+    live: &Export,
+    list: &str,
+    chosen: &BTreeSet<u64>,
+) {
+    let heads = order::heads(wanted, list);
+    let stays = |(head, key): &(&RuleListEntry, String)| {
+        chosen.contains(&head.id)
+            || !live.pairs.contains_key(key)
+            || !is_different_rule(key, &wanted.value(key), &live.value(key))
+    };
+    let kept = heads.iter().zip(order::keys(&heads, list)).filter(stays);
+    let kept: Vec<RuleListEntry> = kept.map(|(head, _)| head.clone()).collect();
+    if kept.len() < heads.len() {
+        wanted.pairs.insert(list.to_owned(), order::text(&kept));
     }
 }
 

@@ -16,17 +16,6 @@ pub(crate) fn holder_of(key: &str) -> Option<&'static str> {
     }
 }
 
-/// Returns the keys of the sensors that a group uses.
-pub(crate) fn used_by(key: &str, value: &Value) -> Vec<String> {
-    let folder = match endpoint::split(key).0 {
-        "dlp_group" => "dlp_rule",
-        "waf_group" => "waf_rule",
-        _ => return Vec::new(),
-    };
-    let names = value["sensors"].as_array().into_iter().flatten();
-    names.filter_map(|sensor| Some(format!("{folder}/{}", sensor["name"].as_str()?))).collect()
-}
-
 /// Copies a sensor's backed-up rules into `holder`, and returns whether it changed. Existing rules
 /// keep their current IDs, and a rule whose ID was reused gets the next free one.
 pub(crate) fn put_rules(holder: &mut Value, backup: &Export, sensor: &str) -> bool {

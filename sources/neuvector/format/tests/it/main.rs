@@ -3,6 +3,7 @@
 mod compare;
 mod names;
 mod partial_restore;
+mod references;
 mod resource_policy;
 
 use neuvector_format::Export;

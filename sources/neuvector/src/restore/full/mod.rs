@@ -262,11 +262,7 @@ impl FullNeuVectorRestore<'_> {
             (LiveControllerState::State(_), Some(keys)) => self.connection.add_keys(keys).await?,
             (LiveControllerState::State(_), None) => {}
             _ if self.connection.prepare_empty_controllers(keys.as_ref(), run).await? => {
-                notes.push(
-                    "all controller pods were replaced before the import, and their webhooks are \
-                 reachable"
-                        .to_owned(),
-                );
+                notes.push("all controller pods were replaced before the import".to_owned());
             }
             _ => {}
         }

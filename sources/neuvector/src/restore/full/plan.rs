@@ -1,6 +1,6 @@
 //! Planning and precondition checks for a full NeuVector restore.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use backup::restore::{ConflictPolicy, RestoreAction, RestoreError, TargetReport};
 use neuvector_format::{
@@ -11,7 +11,7 @@ use proto_types::Code;
 use source_http::{ServerPlanEntry, refusal};
 use source_kubernetes::auto_restore::internal_state::RestoreAttempt;
 
-use super::super::super::cluster::GROUP;
+use super::super::super::cluster::{GROUP, INIT};
 use super::super::super::export::ExportGaps;
 use super::super::backup_contents::NeuVectorRestoreInput;
 use super::super::connection::{
@@ -20,7 +20,7 @@ use super::super::connection::{
 };
 use super::super::resources::{ResourcePhase, first_names};
 use super::super::startup::started_before_secret;
-use super::super::{RestoreInitiator, lines};
+use super::super::{RestoreInitiator, lines, notices};
 use super::custom_resources::RestoreProgress;
 use super::{FullNeuVectorRestore, LiveControllerState};
 
@@ -130,6 +130,7 @@ pub(in super::super) async fn plan<'p>(
     }
     if imports {
         warnings.extend(import_warnings(&input.backup.export, &found));
+        warnings.extend(effect_warnings(&input.backup.export, &found));
     }
     lines.extend(keys);
     if matches!(found, LiveControllerState::State(_)) && !connection.have_webhooks(&pods).await {
@@ -161,6 +162,12 @@ pub(in super::super) async fn plan<'p>(
         // The namespace is also a dependency of the objects in it.
         lines.retain(|line| whole.objects.iter().all(|known| known.path != line.path));
         whole.objects.extend(lines);
+    }
+    let is_init = |line: &ServerPlanEntry| line.path.rsplit('/').next() == Some(INIT);
+    if imports && (whole.objects.iter().any(is_init) || whole.connection.cluster.has_init().await) {
+        whole.warnings.push(format!(
+            "the settings in {INIT} can override the restored ones when the controllers next start"
+        ));
     }
     Ok(whole)
 }
@@ -240,7 +247,9 @@ fn check_access_after_import(
              result. The import replaces all NeuVector users and API keys with those in the \
              backup, and no available credential would be valid afterwards",
             "pass an API key that is in the backup with --neuvector-key-file, or the `admin` \
-             password from the time of the backup with --neuvector-password-file. \
+             password from the time of the backup with --neuvector-password-file. If that password \
+             has changed since, create a new API key with the admin role in the NeuVector console, \
+             and pass it with --neuvector-key-file, together with the old password. \
              Alternatively, restore through the controllers' persistent volume (see \
              docs/operations/neuvector-lost.md)",
         )),
@@ -447,6 +456,23 @@ fn add_side_effects(
     lines.extend(effects.into_values());
 }
 
+/// Warns about the credentials that an import revives, and about the items that it leaves missing.
+fn effect_warnings(wanted: &Export, found: &LiveControllerState) -> Vec<String> {
+    let (LiveControllerState::Empty(live) | LiveControllerState::State(live)) = found else {
+        return Vec::new();
+    };
+    let (side, mut after) = (ExportPair { wanted, found: live }, live.clone());
+    after
+        .pairs
+        .retain(|key, _| endpoint::of_key(key).is_some_and(|of| !wanted.header.has(of.section)));
+    after.pairs.extend(wanted.pairs.clone());
+    let mut warnings = notices::missing_dependencies([wanted, live, &after], &BTreeSet::new());
+    if matches!(found, LiveControllerState::State(_)) {
+        warnings.extend(notices::revived_credentials(side, wanted.pairs.keys()));
+    }
+    warnings
+}
+
 fn import_warnings(wanted: &Export, found: &LiveControllerState) -> Vec<String> {
     let stands_alone = match found {
         LiveControllerState::State(live) => live.header.exported_from_role.is_empty(),
@@ -477,5 +503,10 @@ fn import_warnings(wanted: &Export, found: &LiveControllerState) -> Vec<String> 
     };
     let logged_out = matches!(found, LiveControllerState::State(_))
         .then(|| "the import logs all users out of the NeuVector console".to_owned());
-    [logged_out, users, federation].into_iter().flatten().collect()
+    let admission = wanted.has_admission_control().then(|| {
+        "the import restarts the admission webhook, so pods may be admitted unchecked for several \
+         seconds after the restore"
+            .to_owned()
+    });
+    [logged_out, users, federation, admission].into_iter().flatten().collect()
 }
