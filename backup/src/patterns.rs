@@ -394,6 +394,11 @@ impl Patterns {
         self.exact.is_empty() && self.globs.is_empty()
     }
 
+    /// Returns whether the set consists of [exact](Self::exact) paths.
+    pub fn is_exact(&self) -> bool {
+        !self.exact.is_empty()
+    }
+
     /// Returns the patterns as written.
     pub fn globs(&self) -> &[String] {
         &self.globs

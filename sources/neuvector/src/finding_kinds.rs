@@ -6,36 +6,43 @@ proto_types::finding_kinds! {
     /// backup. The Secret was replaced, or was deleted and then recreated by NeuVector. NeuVector
     /// can no longer decrypt the fields that it encrypted earlier. Its admission webhooks stay down
     /// after a rolling restart if the Secret has changed since all controllers were last stopped.
-    /// `strongroom history store-secret.json` lists the backups of each version.
+    /// `strongroom history store-secret.json` lists the backups of each version. If the earlier
+    /// Secret is already back, only take a backup and run `strongroom finding clear`. The fix stops
+    /// admission control until you scale up again. docs/neuvector.md explains each step, and how to
+    /// recover the changes since that backup.
     SECRET_REPLACED = "source-neuvector-secret-replaced", Critical, ByPerson,
-        "unless NeuVector was reinstalled, get the Secret from a backup before this finding: \
-         `strongroom restore --cluster NAME --backup NUMBER --kek kek.key --to DIR --source \
-         SOURCE --include store-secret.json`. Stop all controllers with `kubectl scale -n \
-         NAMESPACE deploy/neuvector-controller-pod --replicas 0`. When no pod remains, run \
-         `kubectl replace --force -f DIR/store-secret.json`, and scale up. Without a persistent \
-         volume, they start empty: restore with --to-neuvector. Then run `strongroom finding \
-         clear`";
+        "unless you reinstalled, back up and get the old Secret: `strongroom restore --cluster \
+         NAME --backup NUMBER --kek kek.key --to DIR --source SOURCE --include \
+         store-secret.json`. Without a volume, stopping erases all settings: restore that backup \
+         with --to-neuvector, then --include newer items (`strongroom changes`). Run `kubectl \
+         scale -n NAMESPACE deploy/neuvector-controller-pod --replicas 0`; with no pod left, \
+         `kubectl replace --force -f DIR/store-secret.json`. Scale up, back up, and clear this \
+         finding";
     /// The Secret `neuvector-store-secret`, which holds NeuVector's encryption keys, was deleted.
-    /// The latest backup still contains the deleted Secret. A NeuVector controller creates
-    /// a new Secret within seconds, but the new keys cannot decrypt existing fields.
+    /// The latest backup still contains the deleted Secret. A NeuVector controller creates a new
+    /// Secret within seconds, but the new keys cannot decrypt existing fields. The fix stops
+    /// admission control until you scale up again. docs/neuvector.md explains each step, and how to
+    /// recover the changes since that backup.
     SECRET_DELETED = "source-neuvector-secret-deleted", Critical, ByItself,
-        "do not save anything in NeuVector. Get the Secret with `strongroom restore --cluster \
-         NAME --kek kek.key --to DIR --source SOURCE --include store-secret.json`. Stop all \
-         controllers with `kubectl scale -n NAMESPACE deploy/neuvector-controller-pod --replicas \
-         0`. When no pod remains, run `kubectl replace --force -f DIR/store-secret.json`, and \
-         scale up. Without a persistent volume, they start empty: restore with --to-neuvector. \
-         See docs/neuvector.md";
-    /// The Secret `neuvector-store-secret` has the wrong encryption keys. One or more keys do
-    /// not match the fields that NeuVector encrypted. If the previous backup had different keys,
-    /// you can still restore those keys from the latest backup. If no backup has them, re-enter
-    /// the values listed in skipped.txt in the agent's `state_dir`.
-    SECRET_WRONG = "source-neuvector-secret-wrong", Critical, ByItself,
-        "do not save anything in NeuVector. Get the Secret from the last complete backup: \
+        "save nothing in NeuVector, and back up. Get the last complete backup's Secret: \
          `strongroom restore --cluster NAME --backup NUMBER --kek kek.key --to DIR --source \
-         SOURCE --include store-secret.json`. Stop all controllers with `kubectl scale -n \
-         NAMESPACE deploy/neuvector-controller-pod --replicas 0`. When no pod remains, run \
-         `kubectl replace --force -f DIR/store-secret.json`, and scale up. Without a persistent \
-         volume, they start empty: restore with --to-neuvector. See docs/neuvector.md";
+         SOURCE --include store-secret.json`. Without a volume, stopping erases all settings: \
+         restore that backup with --to-neuvector, then --include newer items (`strongroom \
+         changes`). Run `kubectl scale -n NAMESPACE deploy/neuvector-controller-pod --replicas \
+         0`; with no pod left, `kubectl replace --force -f DIR/store-secret.json`. Scale up";
+    /// The Secret `neuvector-store-secret` has the wrong encryption keys. One or more keys do not
+    /// match the fields that NeuVector encrypted. If the previous backup had different keys, you
+    /// can still restore those keys from the latest backup. The fix stops admission control until
+    /// you scale up again. docs/neuvector.md explains each step, and how to recover the changes
+    /// since that backup. If no backup has the keys, re-enter the values listed in skipped.txt in
+    /// the agent's `state_dir` instead.
+    SECRET_WRONG = "source-neuvector-secret-wrong", Critical, ByItself,
+        "back up, and get the last complete backup's Secret (if none, re-enter the values): \
+         `strongroom restore --cluster NAME --backup NUMBER --kek kek.key --to DIR --source \
+         SOURCE --include store-secret.json`. Without a volume, stopping erases all settings: \
+         restore that backup with --to-neuvector, then --include newer items (`strongroom \
+         changes`). Run `kubectl scale -n NAMESPACE deploy/neuvector-controller-pod --replicas \
+         0`; with no pod left, `kubectl replace --force -f DIR/store-secret.json`. Scale up";
     /// The Secret `neuvector-store-secret`, which holds NeuVector's encryption keys, is not in the
     /// cluster or in any backup. If NeuVector's controllers are lost, the encrypted fields cannot
     /// be recovered.
@@ -55,26 +62,31 @@ proto_types::finding_kinds! {
         "the data fields of neuvector-store-secret are named 1, 2 and so on, and the highest is \
          the current key. Remove that field, or add a field with the next number and 32 random \
          bytes as its value";
-    /// Encrypted NeuVector fields are damaged. Either their stored values were edited, or
-    /// NeuVector ran with the wrong key, took the encrypted values for plain text, and encrypted
-    /// them again. NeuVector still uses the damaged values as passwords.
+    /// Encrypted NeuVector fields are damaged. Their stored values were edited, or were saved while
+    /// NeuVector had another store Secret. NeuVector still uses the damaged values as passwords.
     DAMAGED = "source-neuvector-damaged", Critical, ByItself,
-        "re-enter the values, or restore the affected settings from the last complete backup with \
-         `strongroom restore --cluster NAME --backup NUMBER --to-neuvector --include PATH \
-         --on-conflict overwrite`. The damaged fields are listed in skipped.txt in the agent's \
-         state_dir";
-    /// Admission control is enabled, and a NeuVector controller serves its API, but its webhook
-    /// ports 20443 and 30443 did not respond for 20 seconds. The agent has reached them before. By
-    /// default, Kubernetes admits every pod when the webhook fails. The usual cause is a restart
-    /// after the Secret `neuvector-store-secret` was replaced. skipped.txt in the agent's
-    /// `state_dir` lists the controllers.
+        "fix any finding about the store Secret first. Then re-enter the values, or restore the \
+         affected settings from the last complete backup with `strongroom restore --cluster NAME \
+         --backup NUMBER --to-neuvector --include PATH --on-conflict overwrite`. The damaged \
+         fields are listed in skipped.txt in the agent's state_dir";
+    /// Admission control is enabled, and a NeuVector controller serves its API and its readiness
+    /// port, but its webhook port 20443 refused connections for 20 seconds. By default, Kubernetes
+    /// admits every pod when the webhook fails. The usual cause is a restart after the Secret
+    /// `neuvector-store-secret` was replaced. skipped.txt in the agent's `state_dir` lists the
+    /// controllers. The finding stays until a backup reaches every webhook, or admission control is
+    /// disabled.
     WEBHOOKS_DOWN = "source-neuvector-webhooks-down", Critical, ByItself,
-        "if a new NetworkPolicy blocks the agent from ports 20443 and 30443, allow them. \
-         Otherwise, fix any finding about the store Secret, and check that the last backup is \
-         complete. Stop all controllers with `kubectl scale -n NAMESPACE \
-         deploy/neuvector-controller-pod --replicas 0`. When no pod remains, scale up, so that \
-         they create new certificates. Without a persistent volume, they start empty: restore \
-         with --to-neuvector. The next backup checks the webhooks again";
+        "fix any finding about the store Secret first, and take a complete backup. Without a \
+         volume, stopping erases all settings: restore that backup afterward with --to-neuvector. \
+         Stop all controllers with `kubectl scale -n NAMESPACE deploy/neuvector-controller-pod \
+         --replicas 0`. When no pod remains, scale up, so that they create new certificates. The \
+         next backup checks the webhooks again, if the agent can reach port 20443. See \
+         docs/neuvector.md";
+    /// Admission control is enabled, but the agent cannot tell whether a NeuVector controller's
+    /// webhook works, because the path to it is blocked. Backups are not affected.
+    WEBHOOKS_UNCHECKED = "source-neuvector-webhooks-unchecked", Info, ByItself,
+        "to enable the check, let the agent reach the controllers' ports 20443 and 18500 through \
+         any NetworkPolicy, and through the Service that `address` names";
     /// NeuVector is older than 5.4.7. It encrypts with a hard-coded key that all installations
     /// share (GHSA-h773-7gf7-9m2x), and strongroom does not restore into it.
     OLD = "source-neuvector-old", Critical, ByItself,

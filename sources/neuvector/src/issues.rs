@@ -17,7 +17,7 @@ pub(super) const SECRET_DELETED: SourceIssue = SourceIssue::of_source(&IssueDeta
 ));
 pub(super) const SECRET_WRONG: SourceIssue = SourceIssue::failure(&IssueDetails::of_source(
     &finding::SECRET_WRONG,
-    "a store Secret key is missing, or decrypts none of its fields",
+    "a store Secret key is missing, or is not the one that encrypted its fields",
     Some("the store Secret does not decrypt the fields"),
 ));
 pub(super) const SECRET_MISSING: SourceIssue = SourceIssue::of_source(&IssueDetails::of_source(
@@ -37,14 +37,20 @@ pub(super) const SECRET_SHORT: SourceIssue = SourceIssue::of_source(&IssueDetail
 ));
 pub(super) const DAMAGED: SourceIssue = SourceIssue::failure(&IssueDetails::of_source(
     &finding::DAMAGED,
-    "encrypted fields are damaged, and no key can recover them",
+    "encrypted fields are damaged, or were saved with another store Secret",
     Some("encrypted fields are damaged"),
 ));
 pub(super) const WEBHOOKS_DOWN: SourceIssue = SourceIssue::of_source(&IssueDetails::of_source(
     &finding::WEBHOOKS_DOWN,
-    "a controller's webhooks no longer respond, so admission control may admit every pod",
+    "a controller's admission webhook is down, so admission control may admit every pod",
     None,
 ));
+pub(super) const WEBHOOKS_UNCHECKED: SourceIssue =
+    SourceIssue::of_source(&IssueDetails::of_source(
+        &finding::WEBHOOKS_UNCHECKED,
+        "the agent cannot reach a controller's admission webhook, so it was not checked",
+        None,
+    ));
 pub(super) const OLD: SourceIssue = SourceIssue::of_source(&IssueDetails::of_source(
     &finding::OLD,
     "NeuVector is older than 5.4.7 and encrypts with a hard-coded key (GHSA-h773-7gf7-9m2x)",
@@ -103,7 +109,7 @@ pub(super) const NO_RESOURCES: SourceIssue = SourceIssue::of_source(&IssueDetail
     None,
 ));
 
-pub(super) const ALL: [SourceIssue; 19] = [
+pub(super) const ALL: [SourceIssue; 20] = [
     SECRET_REPLACED,
     SECRET_DELETED,
     SECRET_WRONG,
@@ -112,6 +118,7 @@ pub(super) const ALL: [SourceIssue; 19] = [
     SECRET_SHORT,
     DAMAGED,
     WEBHOOKS_DOWN,
+    WEBHOOKS_UNCHECKED,
     OLD,
     OTHER_BUILD,
     SHORT,

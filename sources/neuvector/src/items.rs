@@ -55,9 +55,9 @@ pub(super) struct NeuVectorInstallation {
     /// while the source is unreachable do not record this.
     #[serde(rename = "is_proved")]
     pub(super) is_complete: bool,
-    /// Whether the agent has ever reached the webhooks of all controllers of this installation.
+    /// Whether an admission webhook was down at the last conclusive check.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) has_seen_webhooks: bool,
+    pub(super) has_webhooks_down: bool,
 }
 
 impl NeuVectorInstallation {

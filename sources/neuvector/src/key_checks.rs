@@ -41,8 +41,19 @@ pub(super) fn check_store_secret(
     let has = |wanted: FieldDecryptError| {
         verdict.undecryptable_fields().any(|(_, failure)| failure == wanted)
     };
+    let now = match secret_state {
+        StoreSecretState::Read(secret) => NeuVectorInstallation::marks_of(secret),
+        StoreSecretState::Forbidden | StoreSecretState::Absent => BTreeMap::new(),
+    };
+    let is_replaced =
+        |number: &String| last.get(number).zip(now.get(number)).is_some_and(|(was, is)| was != is);
+    // A new key also decrypts the fields that were saved since, so the others only look damaged.
+    let needs_old_key = verdict.undecryptable_fields().any(|(_, failure)| {
+        matches!(failure, FieldDecryptError::WrongKey(number) if is_replaced(&number.to_string()))
+    });
+    let is_unusable = has(FieldDecryptError::Wrapped) || has(FieldDecryptError::Malformed);
     let mut all = vec![
-        (verdict.is_damaged(), issues::DAMAGED),
+        (is_unusable || verdict.is_damaged() && !needs_old_key, issues::DAMAGED),
         (has(FieldDecryptError::OtherBuild), issues::OTHER_BUILD),
         (!is_needed, issues::OLD),
     ];
@@ -59,18 +70,16 @@ pub(super) fn check_store_secret(
             true
         }
         StoreSecretState::Read(secret) => {
-            let now = NeuVectorInstallation::marks_of(secret);
-            let is_other =
-                last.iter().any(|(number, mark)| now.get(number).is_some_and(|is| is != mark));
+            let is_wrong = verdict.lacks_a_key() || needs_old_key;
             let has_all = last.iter().all(|(number, mark)| now.get(number) == Some(mark));
             all.extend([
                 (secret.is_too_short(), issues::SECRET_SHORT),
-                (is_other, issues::SECRET_REPLACED),
-                (verdict.lacks_a_key(), issues::SECRET_WRONG),
+                (last.keys().any(is_replaced), issues::SECRET_REPLACED),
+                (is_wrong, issues::SECRET_WRONG),
                 (has_all && !last.is_empty() && now.len() > last.len(), issues::SECRET_ROTATED),
                 (secret.is_made_by_vendor, issues::SECRET_ALERT),
             ]);
-            !has_all && verdict.lacks_a_key()
+            !has_all && is_wrong
         }
     };
     let source_issues = all.into_iter().filter(|(is, _)| *is).map(|(_, trouble)| trouble).collect();

@@ -19,6 +19,8 @@ use super::key_checks::{self, StoreSecretState};
 use super::{NeuVectorConfig, issues, read_api_key, webhooks};
 
 type NeuVectorIssues = Vec<(SourceIssue, String)>;
+/// An export, its gaps, and all controllers that were ready for it.
+type TakenExport = (Export, ExportGaps, Vec<Controller>);
 
 pub(super) async fn take_backup(
     name: &str,
@@ -44,7 +46,7 @@ pub(super) async fn take_backup(
         }
     }
     let attempt = async |is_last| attempt(&cluster, config, &api_key, &known, is_last).await;
-    let (export, export_gaps, secret_state) =
+    let ((export, export_gaps, controllers), secret_state) =
         config.retry_policy.adjusted_for(opening).retry(name, opening.progress, attempt).await?;
 
     let secret = match &secret_state {
@@ -71,17 +73,10 @@ pub(super) async fn take_backup(
     );
     found.extend(export_issues(&export_gaps));
     found.extend(resource_issues(&backup.export, &cluster, opening));
-    let uid = cluster.api.cluster_uid().await.map_err(kube_error)?;
-    let had_seen_webhooks = previous.has_seen_webhooks
-        && previous.cluster == uid
-        && previous.route.addresses == cluster.route.addresses;
-    // This check must not cost the backup.
-    let pods = cluster.pods().await.unwrap_or_default();
-    let controllers = cluster.controllers(&pods).await.unwrap_or_default();
-    let has_seen_webhooks = had_seen_webhooks || webhooks::are_reachable(&controllers).await;
-    if had_seen_webhooks && backup.export.has_admission_control() {
-        let down = webhooks::find_down(controllers).await;
-        found.extend((!down.is_empty()).then(|| (issues::WEBHOOKS_DOWN, down.join(", "))));
+    // A failed lookup must not discard the export. Without a UID, the store Secret identifies the cluster.
+    let uid = cluster.api.cluster_uid().await.unwrap_or(previous.cluster);
+    if backup.export.has_admission_control() {
+        found.extend(webhooks::check(&controllers, previous.has_webhooks_down).await);
     }
     // An endpoint that the controller omitted was not deleted. A controller omits whole endpoints
     // only, and the REST lists can lag.
@@ -96,7 +91,7 @@ pub(super) async fn take_backup(
     let installation = NeuVectorInstallation {
         route: cluster.route.clone(),
         cluster: uid,
-        has_seen_webhooks,
+        has_webhooks_down: found.iter().any(|(issue, _)| *issue == issues::WEBHOOKS_DOWN),
         marks: backup.secret.as_ref().map_or(last_marks, NeuVectorInstallation::marks_of),
         is_complete: found.iter().all(|(issue, _)| issue.details().incomplete_reason.is_none()),
     };
@@ -112,10 +107,11 @@ async fn attempt(
     key: &ApiKey,
     known: &BTreeSet<String>,
     is_last: bool,
-) -> Result<(Export, ExportGaps, StoreSecretState), SnapshotAttemptError> {
+) -> Result<(TakenExport, StoreSecretState), SnapshotAttemptError> {
     let before = read_store_secret(cluster).await.map_err(kube_error)?;
-    let (export, export_gaps) = export_from_any(cluster, config, key, known).await?;
-    let after = read_store_secret(cluster).await.map_err(kube_error)?;
+    let taken = export_from_any(cluster, config, key, known).await?;
+    // The Secret is checked against the export's fields in either case.
+    let Ok(after) = read_store_secret(cluster).await else { return Ok((taken, before)) };
     // Key rotation only adds a key, so it does not invalidate the export.
     let is_steady = match (&before, &after) {
         (StoreSecretState::Read(before), StoreSecretState::Read(after)) => {
@@ -125,7 +121,7 @@ async fn attempt(
         _ => true,
     };
     match is_steady || is_last {
-        true => Ok((export, export_gaps, after)),
+        true => Ok((taken, after)),
         false => Err(SnapshotAttemptError::Discarded(
             "NeuVector's encryption key Secret changed during the export".to_owned(),
         )),
@@ -138,8 +134,9 @@ async fn export_from_any(
     config: &NeuVectorConfig,
     key: &ApiKey,
     known: &BTreeSet<String>,
-) -> Result<(Export, ExportGaps), SnapshotAttemptError> {
-    let mut left = cluster.controllers(&cluster.pods().await.map_err(kube_error)?).await?;
+) -> Result<TakenExport, SnapshotAttemptError> {
+    let all = cluster.controllers(&cluster.pods().await.map_err(kube_error)?).await?;
+    let mut left = all.clone();
     let (by, is_policy_only) = (&Credential::Key(key.clone()), config.is_policy_only);
     loop {
         let controller = match Controller::first(left.clone()).await {
@@ -171,7 +168,7 @@ async fn export_from_any(
             Err(SnapshotAttemptError::NotReady(_)) => {}
             // Never back up a partially imported configuration.
             Ok(_) if controller.is_import_interrupted(&left, by).await => {}
-            taken => return taken,
+            taken => return taken.map(|(export, gaps)| (export, gaps, all)),
         }
         return Err(SnapshotAttemptError::NotReady(format!(
             "{IMPORTING}. If a controller died during an import, repeat the import, or run \

@@ -1,38 +1,61 @@
-//! Checks during a backup that the controllers' webhooks respond. A controller that cannot decrypt
-//! their certificates is ready and serves its API, but leaves their ports closed.
+//! Checks during a backup that the controllers' admission webhooks listen. A controller that cannot
+//! decrypt their certificates is ready and serves its API, but leaves their ports closed.
 
+use std::io::ErrorKind;
 use std::time::{Duration, Instant};
 
+use backup::source::SourceIssue;
 use futures::future::join_all;
+use source_http::ServerEndpoint;
+use tokio::net::TcpStream;
 
-use super::api::{Controller, has_webhooks};
+use super::api::Controller;
+use super::issues;
 
+const ADMISSION_PORT: u16 = 20443;
+/// The port of the readiness probe. If it is reachable, no firewall is rejecting the connections.
+const READINESS_PORT: u16 = 18500;
 /// Time for which a webhook may be down. It starts after the API, and restarts after an import.
 const GRACE: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_secs(1);
-/// Delay that ports blocked by a NetworkPolicy add to each backup.
-const FIRST_CONTACT_MAX: Duration = Duration::from_secs(3);
+/// Delay that a NetworkPolicy that drops packets adds to each backup.
+const CONNECT_MAX: Duration = Duration::from_secs(3);
 
-/// Returns whether the webhooks of all controllers respond. Until they have, the agent cannot tell
-/// closed ports from blocked ones.
-pub(super) async fn are_reachable(controllers: &[Controller]) -> bool {
-    let answers = join_all(controllers.iter().map(|it| has_webhooks(it.address())));
-    let answers = tokio::time::timeout(FIRST_CONTACT_MAX, answers).await.unwrap_or_default();
-    !answers.is_empty() && !answers.contains(&false)
+/// Returns whether a port of the controller accepts connections, or `None` if it does not answer.
+async fn is_open(controller: &Controller, port: u16) -> Option<bool> {
+    let url = ServerEndpoint::default().at(controller.address()).url().ok()?;
+    let connect = TcpStream::connect(format!("{}:{port}", url.host_str()?));
+    match tokio::time::timeout(CONNECT_MAX, connect).await.ok()? {
+        Ok(_) => Some(true),
+        Err(error) => (error.kind() == ErrorKind::ConnectionRefused).then_some(false),
+    }
 }
 
-/// Returns the addresses of the controllers whose API responds while their webhooks stay down.
-pub(super) async fn find_down(mut suspects: Vec<Controller>) -> Vec<String> {
+/// Returns whether the webhook listens, or `None` if the path to it may be blocked.
+async fn is_up(controller: &Controller) -> Option<bool> {
+    let is_up = is_open(controller, ADMISSION_PORT).await?;
+    (is_up || is_open(controller, READINESS_PORT).await? && controller.check_health().await.is_ok())
+        .then_some(is_up)
+}
+
+/// Returns the issue to report, if any. Only a conclusive check ends an earlier outage.
+pub(super) async fn check(
+    controllers: &[Controller],
+    was_down: bool,
+) -> Option<(SourceIssue, String)> {
     let began = Instant::now();
-    let probe = async |controller: Controller| {
-        let is_down =
-            !has_webhooks(controller.address()).await && controller.check_health().await.is_ok();
-        is_down.then_some(controller)
-    };
     loop {
-        suspects = join_all(suspects.into_iter().map(probe)).await.into_iter().flatten().collect();
-        if suspects.is_empty() || began.elapsed() > GRACE {
-            return suspects.iter().map(|controller| controller.address().to_owned()).collect();
+        let states = join_all(controllers.iter().map(is_up)).await;
+        let down = controllers.iter().zip(&states).filter(|(_, state)| **state == Some(false));
+        let down = Vec::from_iter(down.map(|(controller, _)| controller.address()));
+        if down.is_empty() {
+            let issue = if was_down { issues::WEBHOOKS_DOWN } else { issues::WEBHOOKS_UNCHECKED };
+            return states
+                .contains(&None)
+                .then(|| (issue, "not checked in this backup".to_owned()));
+        }
+        if began.elapsed() > GRACE {
+            return Some((issues::WEBHOOKS_DOWN, down.join(", ")));
         }
         tokio::time::sleep(PAUSE).await;
     }

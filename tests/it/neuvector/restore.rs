@@ -234,7 +234,8 @@ async fn neuvector_full_restore_retries_import_until_export_matches() {
         &["--on-conflict skip"],
     );
 
-    let keys = neuvector.keys().await;
+    let (keys, volume) = (neuvector.keys().await, neuvector.directory().join("volume"));
+    neuvector.controller().await.write_volume(&volume);
     neuvector.put_keys(&[(1, vec![7; 32])].into()).await;
     whole(&OVERWRITE).await.assert_refused("other bytes", Code::WrongKey, &["key 1 ", "live"]);
     // A restore of the Kubernetes objects does not replace the store Secret either.
@@ -242,7 +243,19 @@ async fn neuvector_full_restore_retries_import_until_export_matches() {
     let objects: Vec<&str> = objects.iter().map(String::as_str).chain(OVERWRITE).collect();
     let report = restore(&agent, backup, &objects).await.success().json();
     assert_eq!(outcome(&report, "core/Secret/neuvector/neuvector-store-secret"), "skipped");
+    let named =
+        [&objects[..], &["--include", "core/Secret/neuvector/neuvector-store-secret"]].concat();
+    let refused = restore(&agent, backup, &named).await;
+    assert!(
+        refused.exit != 0 && refused.stderr.contains("stop all NeuVector controllers"),
+        "{refused:?}"
+    );
     assert_eq!(neuvector.keys().await[&1], [7; 32]);
+    neuvector.scale(0).await;
+    restore(&agent, backup, &named).await.success();
+    assert_eq!(neuvector.keys().await, keys);
+    neuvector.configure_next_start(|next| next.volume = Some(volume));
+    neuvector.scale(3).await;
     let more = keys.into_iter().chain([(2, vec![7; 32])]).collect();
     neuvector.put_keys(&more).await;
 
@@ -267,7 +280,7 @@ async fn neuvector_full_restore_retries_import_until_export_matches() {
         assert_eq!(state(&neuvector).await, then, "{fault:?}");
         assert!(!neuvector.controller().await.has_session(&session));
     }
-    assert_eq!((neuvector.keys().await, neuvector.starts()), (more, 1));
+    assert_eq!((neuvector.keys().await, neuvector.starts()), (more, 2));
 
     // A controller that still accepts the reader key was not purged by an interrupted restore, so
     // no password is tried.

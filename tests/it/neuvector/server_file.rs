@@ -101,9 +101,10 @@ async fn neuvector_real_rules_return_below_a_newer_deny_rule() {
     let done = restore(&neuvector, &file, &[&access, &["--include", "group/quay-web"]]).await;
     let report = done.success().json();
     assert_eq!(ids(&neuvector, ORDER).await, [110_001, 9, 1, 3, 4, 7, 5, 6, 8]);
+    assert!(report["warnings"][1].to_string().contains("may have no effect"), "{report}");
     // The webhook of the group's response rule is missing, and nothing else is.
-    assert!(report["warnings"][1].to_string().contains("webhook"), "{report}");
-    assert!(report["warnings"][2].is_null(), "{report}");
+    assert!(report["warnings"][2].to_string().contains("webhook"), "{report}");
+    assert!(report["warnings"][3].is_null(), "{report}");
     Cli::without_user().run(&["undo", "--yes"]).await.success();
     assert_eq!(state(&neuvector).await, before);
 }
@@ -129,6 +130,9 @@ async fn neuvector_export_older_than_the_password_has_working_advice() {
             .await
             .assert_refused("alone", code, &advice);
     }
+    let users = ["--include", "user", "--neuvector-password-file", text(&current)];
+    let refused = restore(&neuvector, &files, &[&common, &users]).await;
+    refused.assert_refused("a partial restore", Code::KeyMissing, &advice);
     let key = neuvector.key_file("temporary", "admin").await;
     let both = ["--neuvector-key-file", text(&key), "--neuvector-password-file", text(&old)];
     restore(&neuvector, &files, &[&common, &both]).await.success();

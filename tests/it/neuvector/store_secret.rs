@@ -1,14 +1,19 @@
 //! Follows the fixes of the findings about NeuVector's store Secret and webhooks.
 
+use std::net::SocketAddr;
+
 use neuvector_mock::InitialState;
-use tests::Agent;
+use proto_types::Code;
 use tests::servers::neuvector::{NeuVector, STORE_SECRET};
 use tests::wait::{until, until_true};
+use tests::{Agent, KubeProxy, KubeProxyFault};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use super::backup::{change, find_finding, restore_to_neuvector, state, table};
+use super::restore::{ORDER, OVERWRITE, add_rule, ids, set_order};
 use crate::advice::driver::Terminal;
 use crate::advice::findings::user_flags;
-use crate::vault::backup::{back_up, back_up_complete, enroll_agent};
+use crate::vault::backup::{back_up, back_up_complete, enroll_agent, run_with_kek};
 
 /// The findings whose commands these tests run.
 pub(crate) const FOLLOWED: [&str; 4] = [
@@ -42,7 +47,11 @@ async fn follow(neuvector: &NeuVector, agent: &Agent, kind: &str, backup: u64) {
     ]
     .into_iter()
     .fold(remedy, |text, (name, value)| text.replace(name, value));
-    for command in values.split('`').skip(1).step_by(2).filter(|it| !it.contains("finding clear")) {
+    if let Some((before, _)) = values.split_once("kubectl scale") {
+        assert!(before.contains("stopping erases all settings"), "{values}");
+    }
+    // The test reads the changes itself, because the fleet has the clusters of other tests too.
+    for command in values.split('`').skip(1).step_by(2).filter(|it| *it != "strongroom changes") {
         let flags =
             if command.starts_with("strongroom") { user_flags(agent) } else { String::new() };
         terminal.script(&format!("{command} {flags}")).await;
@@ -78,10 +87,22 @@ async fn neuvector_secret_fixes_keep_admission_control_working() {
         } else if kind != FOLLOWED[0] {
             neuvector.put_keys(&[(1, vec![9; 32])].into()).await;
         }
-        back_up(&agent).await;
+        if !has_volume {
+            add_rule(&neuvector, 9).await;
+            set_order(&neuvector, ORDER, &[9, 1, 2, 3]).await;
+        }
+        let (later, _) = back_up(&agent).await;
         follow(&neuvector, &agent, kind, backup).await;
         if !has_volume {
             restore_to_neuvector(&neuvector, &agent, backup, &[]).await.success();
+            let [old, new] = [backup, later].map(|number| format!("{}@{number}", agent.cluster));
+            for command in [&["changes", &agent.cluster][..], &["backup", "diff", &old, &new]] {
+                assert!(run_with_kek(&agent, command).await.success().stdout.contains("rule/9"));
+            }
+            restore_to_neuvector(&neuvector, &agent, later, &["--include", "rules/9"])
+                .await
+                .success();
+            assert_eq!(ids(&neuvector, ORDER).await, [9, 1, 2, 3]);
         }
         assert_eq!(neuvector.keys().await, keys, "{kind}");
         assert_eq!(state(&neuvector).await["server/ldap1"], then["server/ldap1"], "{kind}");
@@ -111,24 +132,32 @@ async fn neuvector_webhooks_that_stop_responding_are_reported() {
         change(&neuvector, "admission_control/default/state", |it| it["enable"] = is_on.into())
             .await;
     };
-    let (fleet, agent) = enroll_agent(&source_table(&neuvector).await).await;
+    set_admission(true).await;
+    close_ports().await;
+    let proxy = KubeProxy::start(&neuvector.server).await;
+    let source = format!("{}kubeconfig = {:?}\n", table(&neuvector).await, proxy.kubeconfig());
+    let (fleet, agent) = enroll_agent(&source).await;
     let skipped = agent.directory().join("skipped.txt");
     let is_reported = async || {
         back_up_complete(&agent).await;
         std::fs::read_to_string(&skipped).unwrap_or_default().contains(":10443")
     };
-    // Ports that the agent has never reached may be blocked by a NetworkPolicy.
-    set_admission(true).await;
-    close_ports().await;
-    assert!(!is_reported().await);
-    assert!(neuvector.admission_survives_restart().await && !is_reported().await);
+    assert!(is_reported().await);
+    // A port that does not accept connections in time neither ends the outage nor starts one.
+    let is_listed = async |text: &str| {
+        let _blocked = block_webhooks(&neuvector).await;
+        back_up_complete(&agent).await;
+        std::fs::read_to_string(&skipped).unwrap_or_default().contains(text)
+    };
+    assert!(is_listed(WEBHOOKS_DOWN).await);
 
-    close_ports().await;
     set_admission(false).await;
     assert!(!is_reported().await);
 
-    // The webhooks start again while the agent is waiting for them.
     set_admission(true).await;
+    assert!(is_listed("source-neuvector-webhooks-unchecked").await);
+
+    // The webhooks start again while the agent is waiting for them.
     let restart = async {
         let before = neuvector.controller().await.requests().len();
         until_true("the agent has probed twice", async || {
@@ -147,7 +176,48 @@ async fn neuvector_webhooks_that_stop_responding_are_reported() {
     neuvector.controller().await.write_volume(&volume);
     neuvector.configure_next_start(|next| next.volume = Some(volume));
     follow(&neuvector, &agent, WEBHOOKS_DOWN, 0).await;
+    // A failed lookup of the cluster's UID does not fail the backup.
+    proxy.add(&["/namespaces/kube-system"], 100, KubeProxyFault::Refuse(400, "no".into()));
     assert!(!is_reported().await);
     until_true("the finding ends", async || find_finding(&agent, WEBHOOKS_DOWN).await.is_none())
         .await;
+}
+
+/// Makes connections to the closed webhook port of each controller time out, by filling the queue
+/// of a listener that never accepts. Dropping the result closes the port again.
+async fn block_webhooks(neuvector: &NeuVector) -> Vec<(TcpListener, TcpStream)> {
+    let pods = neuvector.server.get("/api/v1/namespaces/neuvector/pods").await;
+    let mut blocked = Vec::new();
+    for pod in pods["items"].as_array().expect("a list") {
+        let ip = pod["status"]["podIP"].as_str().expect("an IP").parse().expect("an IP");
+        let (address, socket) =
+            (SocketAddr::new(ip, 20443), TcpSocket::new_v4().expect("a socket"));
+        socket.set_reuseaddr(true).and_then(|()| socket.bind(address)).expect("a free port");
+        let listener = socket.listen(0).expect("a listener");
+        blocked.push((listener, TcpStream::connect(address).await.expect("a connection")));
+    }
+    blocked
+}
+
+#[tests::second_tier]
+async fn neuvector_password_saved_under_a_new_secret_is_not_damage() {
+    let test = "neuvector_password_saved_under_a_new_secret_is_not_damage";
+    let Some(neuvector) = NeuVector::install(test, InitialState::Example).await else { return };
+    let (_fleet, agent) = enroll_agent(&source_table(&neuvector).await).await;
+    let backup = back_up_complete(&agent).await;
+    neuvector.put_keys(&[(1, vec![9; 32])].into()).await;
+    let field = neuvector.controller().await.encrypt("saved later");
+    change(&neuvector, "registry/quay-hub", |registry| registry["password"] = field.into()).await;
+    for _ in 0..2 {
+        let (_, status) = back_up(&agent).await;
+        assert!(status.starts_with("failed the store Secret does not decrypt"), "{status}");
+    }
+
+    // The live server has the backup's ciphertext, which the live Secret cannot decrypt.
+    let server = [&["--include", "server/ldap1"][..], &OVERWRITE].concat();
+    let refused = restore_to_neuvector(&neuvector, &agent, backup, &server).await;
+    refused.assert_refused("another key", Code::WrongKey, &["--keep-sessions"]);
+    let by_rest = [&server[..], &["--keep-sessions"]].concat();
+    restore_to_neuvector(&neuvector, &agent, backup, &by_rest).await.success();
+    back_up_complete(&agent).await;
 }

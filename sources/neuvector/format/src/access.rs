@@ -1,12 +1,12 @@
 //! Checks credentials against an export. After an import, NeuVector accepts only the users and API
 //! keys in the imported file.
 
-use serde_json::Value;
 use sha2::{Digest, Sha512};
 use zeroize::Zeroizing;
 
+use crate::compare::is_unset;
 use crate::encrypted_field::derive_pbkdf2_key;
-use crate::{Export, ExportPair, endpoint};
+use crate::{Export, ExportPair, FieldDecryptor, KeyComparison, endpoint};
 
 /// An API key in its HTTP header format, `NAME:SECRET`.
 #[derive(Clone, PartialEq, Eq)]
@@ -70,18 +70,22 @@ pub fn has_password(export: &Export, user: &str, password: &str) -> bool {
     is_hash_of(password, export.value(&format!("user/{user}"))["password_hash"].as_str())
 }
 
-/// Returns whether restoring a key brings back a deleted API key, admin or local user, an earlier
-/// secret of an API key or an admin, or the admin role.
+/// Returns whether restoring a key recreates a user or an API key, reverts its secret or roles, or
+/// recreates or changes an enabled authentication server.
 pub fn revives_credential(side: ExportPair<'_>, key: &str) -> bool {
-    let (endpoint @ ("user" | "apikey"), _) = endpoint::split(key) else { return false };
     let (was, is) = (side.wanted.value(key), side.found.value(key));
-    let is_admin = |value: &Value| {
-        let has = |role: &&str| value["role"] == *role || value["role_domains"][role].is_array();
-        ["admin", "fedAdmin"].iter().any(has)
-    };
-    let has_other_secret = ["password_hash", "secret_key_hash"].iter().any(|it| was[it] != is[it]);
-    has_other_secret && (endpoint == "apikey" || is_admin(&was) || is.is_null())
-        || is_admin(&was) && !is_admin(&is)
+    let differs =
+        |field: &str| was[field] != is[field] && !(is_unset(&was[field]) && is_unset(&is[field]));
+    match endpoint::split(key).0 {
+        "user" | "apikey" => {
+            ["password_hash", "secret_key_hash", "role", "role_domains"].into_iter().any(differs)
+        }
+        "server" if was["enable"] != false => matches!(
+            side.compare_key(key, &mut FieldDecryptor::default()),
+            KeyComparison::Missing | KeyComparison::Differs(_)
+        ),
+        _ => false,
+    }
 }
 
 fn is_hash_of(secret: &str, hash: Option<&str>) -> bool {

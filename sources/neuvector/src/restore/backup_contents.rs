@@ -98,8 +98,10 @@ impl<'p> NeuVectorRestoreInput<'p> {
         include.is_empty() || self.matches(include, key)
     }
 
+    /// An undo names exact paths, which excludes their related keys and dependencies.
     pub(super) fn is_excluded(&self, key: &str) -> bool {
-        self.matches(&self.request.choice.exclude, key)
+        let choice = &self.request.choice;
+        self.matches(&choice.exclude, key) || choice.include.is_exact() && !self.is_included(key)
     }
 
     /// Fails if the patterns match no key. This runs before any server is contacted.
@@ -151,7 +153,7 @@ impl<'p> NeuVectorRestoreInput<'p> {
             cluster: connection.uid.clone(),
             marks: secret.as_ref().map(NeuVectorInstallation::marks_of).unwrap_or_default(),
             is_complete: false,
-            has_seen_webhooks: false,
+            has_webhooks_down: false,
         };
         // Restoring the safety file needs credentials that work both after this restore and after
         // its own.

@@ -5,12 +5,17 @@ use std::time::Instant;
 
 use backup::restore::{FailureReason, ItemOutcome, ItemReport, RestoreError, UndoAction, UndoItem};
 use http::Method;
-use neuvector_format::{DeletionPlan, Export, ExportPair, KeyComparison, endpoint};
+use neuvector_format::{DeletionPlan, Export, ExportPair, KeyComparison, endpoint, references};
 use source_http::ServerResponse;
 
 use super::connection::{ControllerSession, RequiredAccess};
 use super::partial::{PartialNeuVectorRestore, authenticate, reliable_export};
 use super::rest_api::LAG_MAX;
+
+/// The next step for the items that an undo keeps.
+const KEPT_STEP: &str = "keep each item while another refers to it, because deleting a group or a \
+    server in the NeuVector console also deletes its rules or users. When it is unused, run the undo \
+    again, and use the console only for the items that the API cannot delete";
 
 fn key_of(path: &str) -> String {
     endpoint::key_of(path).unwrap_or_default()
@@ -49,7 +54,7 @@ impl PartialNeuVectorRestore<'_> {
         for item in created {
             if let Some(reason) = kept.get(&key_of(&item.path)) {
                 item.remain(
-                    FailureReason::NotDeleted,
+                    FailureReason::NotDeleted.with_step(KEPT_STEP),
                     format!("the restore created it, but {reason}"),
                 );
             }
@@ -80,20 +85,35 @@ impl PartialNeuVectorRestore<'_> {
     ) -> Result<BTreeMap<String, String>, RestoreError> {
         let live = reliable_export(&self.connection, session, &self.live).await?;
         keys.retain(|key| live.pairs.contains_key(key));
-        let (changed, unchanged): (BTreeSet<String>, _) = keys.iter().cloned().partition(|key| {
-            let side = ExportPair { wanted: &self.live, found: &live };
-            let comparison = side.compare_key(key, &mut self.input.opener.borrow_mut());
-            matches!(comparison, KeyComparison::Differs(_) | KeyComparison::Unopened(_))
-        });
-        let plan = self.deletion_plan(&live, unchanged, &BTreeSet::new());
-        let mut failures = plan.kept;
+        let (changed, mut unchanged): (BTreeSet<String>, _) =
+            keys.iter().cloned().partition(|key| {
+                let side = ExportPair { wanted: &self.live, found: &live };
+                let comparison = side.compare_key(key, &mut self.input.opener.borrow_mut());
+                matches!(comparison, KeyComparison::Differs(_) | KeyComparison::Unopened(_))
+            });
         let note = "modified after the undo was planned; not deleted";
-        failures.extend(changed.into_iter().map(|key| (key, note.to_owned())));
-        for (key, path) in plan.requests {
-            self.connection.replace_if_lost(&mut session.controller).await?;
-            let answer = session.controller.call(Method::DELETE, &path, &session.by).send().await;
-            failures
-                .extend(answer.and_then(ServerResponse::ok).err().map(|it| (key, it.to_string())));
+        let mut failures =
+            BTreeMap::from_iter(changed.into_iter().map(|key| (key, note.to_owned())));
+        let mut sent = BTreeSet::new();
+        'plan: loop {
+            let plan = self.deletion_plan(&live, unchanged.clone(), &BTreeSet::new());
+            failures.extend(plan.kept);
+            for (key, path) in plan.requests.into_iter().filter(|it| sent.insert(it.0.clone())) {
+                self.connection.replace_if_lost(&mut session.controller).await?;
+                let answer =
+                    session.controller.call(Method::DELETE, &path, &session.by).send().await;
+                let Err(error) = answer.and_then(ServerResponse::ok) else { continue };
+                failures.insert(key.clone(), error.to_string());
+                if key.starts_with("group/") {
+                    // The group keeps its rules and profiles, and they keep their dependencies.
+                    let is_kept =
+                        |other: &String| *other == key || references(&live, other).contains(&key);
+                    let note = format!("NeuVector did not delete {key}: {error}");
+                    failures.extend(unchanged.extract_if(.., is_kept).map(|it| (it, note.clone())));
+                    continue 'plan;
+                }
+            }
+            break;
         }
         let began = Instant::now();
         loop {

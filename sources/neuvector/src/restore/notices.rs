@@ -4,7 +4,8 @@
 use std::collections::BTreeSet;
 
 use neuvector_format::{
-    Export, ExportPair, RuleOrder, dangling_references, endpoint, revives_credential, summarize_key,
+    CompetingRules, Export, ExportPair, PartialRestoreEntry, RuleOrder, dangling_references,
+    endpoint, granted_roles, revives_credential, summarize_key,
 };
 use proto_types::count;
 
@@ -16,7 +17,7 @@ const NEIGHBORS_MAX: usize = 15;
 fn rule_kind(list: &str) -> String {
     match endpoint::split(list).0 {
         "policy" => "network".to_owned(),
-        "response_rule" => "response".to_owned(),
+
         _ => format!("admission {}", list.rsplit('/').next().unwrap_or_default()),
     }
 }
@@ -33,26 +34,61 @@ pub(super) fn resulting_order(RuleOrder { list, ids, .. }: &RuleOrder) -> String
     };
     let mut words: Vec<String> = ids.iter().enumerate().map(word).collect();
     words.dedup();
-    format!("resulting order of {} rules, [restored]: {}", rule_kind(list), words.join(" "))
+    format!(
+        "{} rule order after the restore (restored rules in brackets): {}",
+        rule_kind(list),
+        words.join(" ")
+    )
 }
 
-/// Warns about the rules that a restored rule overtakes.
-pub(super) fn overtaken_rules(order: &RuleOrder, live: &Export) -> Option<String> {
-    let describe = |key: &String| {
-        let id = key.rsplit('/').next().unwrap_or_default();
-        format!("rule {id} ({})", summarize_key(live, key, Some(1)))
+fn id_of(key: &str) -> &str {
+    key.rsplit('/').next().unwrap_or_default()
+}
+
+/// Warns about the rules that can override a restored rule, and those that it can override.
+pub(super) fn competing_rules(order: &RuleOrder, after: &Export) -> Vec<String> {
+    let describe =
+        |key: &String| format!("rule {} ({})", id_of(key), summarize_key(after, key, Some(1)));
+    let warn = |(rules, effect): (&CompetingRules, &str)| {
+        let learned = (rules.learned > 0).then(|| count(rules.learned, "learned rule"));
+        let names = Vec::from_iter(rules.keys.iter().map(describe).chain(learned)).join(", ");
+        let kind = rule_kind(&order.list);
+        (!names.is_empty()).then(|| {
+            format!(
+                "restored {kind} rules {effect} these rules, which have the opposite action and \
+                 were added, edited or moved after the backup: {names}"
+            )
+        })
     };
-    let learned =
-        (order.overtaken_learned > 0).then(|| count(order.overtaken_learned, "learned rule"));
-    let names = Vec::from_iter(order.overtaken.iter().map(describe).chain(learned));
-    (!names.is_empty()).then(|| {
+    let sides = [
+        (&order.before, "may have no effect, because they come after"),
+        (&order.after, "come before, and can override,"),
+    ];
+    sides.into_iter().filter_map(warn).collect()
+}
+
+/// Warns that a rule is restored with a new ID.
+pub(super) fn renumbered_rule(piece: &PartialRestoreEntry, live: &Export) -> Option<String> {
+    let PartialRestoreEntry { key, target, .. } = piece;
+    let summary = live.pairs.get(key).map(|_| format!(" ({})", summarize_key(live, key, Some(1))));
+    (key != target).then(|| {
         format!(
-            "restored {} rules come before rules that were added, edited or moved after the \
-             backup, and can override them: {}",
-            rule_kind(&order.list),
-            names.join(", ")
+            "the ID of {key} now belongs to a different or heavily edited rule{}, which stays in \
+             effect; the backed-up rule is restored as rule {}",
+            summary.unwrap_or_default(),
+            id_of(target)
         )
     })
+}
+
+/// Explains that excluding items makes a restore partial. `newer` are the keys that the backup lacks.
+pub(super) fn partial_by_exclusion(newer: &[&String]) -> String {
+    let effect = "with --exclude, this is a partial restore, which deletes nothing and does not \
+                  restore custom resources";
+    match newer.len() as u64 {
+        0 => effect.to_owned(),
+        all => format!("{effect}. It keeps {}: {}", count(all, "newer item"), first_names(newer)),
+    }
 }
 
 /// Describes each item that the result refers to but lacks. The exports are the backup, and the
@@ -63,29 +99,35 @@ pub(super) fn missing_dependencies(
 ) -> Vec<String> {
     let describe = |(target, keys): (String, Vec<String>)| {
         let (kind, name) = endpoint::split(&target);
+        let kind = match kind {
+            "user_role" => "role",
+            "server" => "authentication server",
+            "dlp_rule" | "waf_rule" => "sensor",
+            kind => kind,
+        };
         format!(
-            "{kind} {name:?} is missing after the restore, but is used by {}; create it in the \
-             NeuVector console",
+            "{kind} {name:?} is missing after the restore, but is used by {}; restore or recreate \
+             it if you still need it",
             first_names(&keys)
         )
     };
     dangling_references(exports, selected).into_iter().map(describe).collect()
 }
 
-/// Warns about the users and API keys among `keys` that can log in again.
+/// Warns about the users, API keys and authentication servers among `keys` whose access reverts.
 pub(super) fn revived_credentials<'k>(
     side: ExportPair<'_>,
     keys: impl Iterator<Item = &'k String>,
 ) -> Option<String> {
-    let describe = |key: &String| match side.wanted.value(key)["role"].as_str() {
-        None | Some("") => key.clone(),
-        Some(role) => format!("{key} (role {role})"),
+    let describe = |key: &String| match Vec::from_iter(granted_roles(side.wanted, key)).join(", ") {
+        roles if roles.is_empty() => key.clone(),
+        roles => format!("{key} ({roles})"),
     };
     let names = Vec::from_iter(keys.filter(|key| revives_credential(side, key)).map(describe));
     (!names.is_empty()).then(|| {
         format!(
-            "these users and API keys were deleted or changed after the backup, and their \
-             backed-up credentials and roles will work again: {}",
+            "these users, API keys and authentication servers were deleted or changed after the \
+             backup, and their backed-up credentials and roles will work again: {}",
             names.join(", ")
         )
     })

@@ -9,8 +9,8 @@ use backup::restore::{
     TargetRestore, UndoItem, WriteResult,
 };
 use neuvector_format::{
-    EncryptedField, Export, ExportPair, FieldDecryptError, FieldEncryption, InclusionReason,
-    KeyComparison, PartialRestoreEntry, RuleOrder, endpoint,
+    EncryptedField, Export, ExportPair, FieldDecryptError, FieldDecryptor, FieldEncryption,
+    InclusionReason, KeyComparison, PartialRestoreEntry, RuleOrder, endpoint,
 };
 use proto_types::Code;
 use source_http::{ServerPlanEntry, refusal};
@@ -21,11 +21,14 @@ use super::connection::{
     ControllerLoginState, ControllerSession, NeuVectorConnection, RequiredAccess, key_conflict,
     with_remedy,
 };
+use super::full::check_access_after_import;
 use super::resources::first_names;
 use super::rest_api::RestApiRestore;
 use super::{TARGET_NAME, lines, notices};
 
 const IMPORTS_MAX: u32 = 3;
+/// The pseudo-field that differs if the live store Secret cannot decrypt a live value.
+pub(super) const ENCRYPTION_KEY: &str = "encryption key";
 
 pub(super) struct PartialNeuVectorRestore<'p> {
     pub(super) input: NeuVectorRestoreInput<'p>,
@@ -105,7 +108,7 @@ pub(super) async fn plan<'p>(
     input.add_live_keys(Some(&live_secret));
     let choice: [&dyn Fn(&str) -> bool; 2] =
         [&|key| input.is_included(key), &|key| input.is_excluded(key)];
-    let part = neuvector_format::PartialRestore::of(
+    let mut part = neuvector_format::PartialRestore::of(
         &input.backup.export,
         &live,
         choice,
@@ -113,6 +116,18 @@ pub(super) async fn plan<'p>(
     );
     if part.pieces.is_empty() {
         return Err(RestoreError::NothingMatches);
+    }
+    let mut live_keys = FieldDecryptor::of([&live_secret]);
+    for piece in &mut part.pieces {
+        let value = live.pairs.get(&piece.target).map_or("", String::as_str);
+        let (_, failures) = live_keys.decrypt_value(&piece.target, value);
+        if failures.iter().any(|(field, _)| matches!(field.encryption, FieldEncryption::Key(_))) {
+            match &mut piece.comparison {
+                KeyComparison::Differs(fields) => fields.push(ENCRYPTION_KEY.to_owned()),
+                KeyComparison::Own(_) => {}
+                other => *other = KeyComparison::Differs(vec![ENCRYPTION_KEY.to_owned()]),
+            }
+        }
     }
     let lines = part.pieces.iter().map(|piece| line(piece, &part.wanted, &input)).collect();
     let (others, warnings, report) = (Vec::new(), connection.warnings(), TargetReport::default());
@@ -137,6 +152,12 @@ pub(super) async fn plan<'p>(
         return Ok(keys.with_effects());
     }
     let reduced = keys.part.reduced(&keys.written(), &keys.live);
+    let is_credential = |key: &String| matches!(endpoint::split(key).0, "user" | "apikey");
+    if reduced.pairs.keys().any(is_credential) && !keys.input.request.choice.include.is_exact() {
+        let mut after = keys.live.clone();
+        after.pairs.extend(reduced.pairs.clone());
+        keys.warnings.extend(check_access_after_import(&after, &keys.input, &keys.connection)?);
+    }
     let is_encrypted = EncryptedField::all(&reduced)
         .iter()
         .any(|field| matches!(field.encryption, FieldEncryption::Key(_)));
@@ -196,6 +217,11 @@ fn line(
         _ if piece.target != piece.key => {
             line.reason = format!("was {}, but another rule now has that ID", piece.key);
         }
+        _ if piece.key.starts_with("admission_control/")
+            && line.changes.iter().any(|field| field.starts_with("criteria")) =>
+        {
+            line.reason = "differs, or was replaced by a new rule with its ID".to_owned();
+        }
         _ if piece.reason == InclusionReason::Needed => {
             line.reason = "missing, and required by a selected key".to_owned()
         }
@@ -214,6 +240,15 @@ impl PartialNeuVectorRestore<'_> {
         self.part.pieces.iter().map(|piece| &piece.target).collect()
     }
 
+    /// Returns the notice for a restore that is partial only because it excludes items.
+    fn exclusion_notice(&self) -> Option<String> {
+        self.input.request.choice.include.is_empty().then(|| {
+            let newer = ExportPair { wanted: &self.part.wanted, found: &self.live }.surplus();
+            let newer = newer.filter(|key| !self.input.is_excluded(key));
+            notices::partial_by_exclusion(&Vec::from_iter(newer))
+        })
+    }
+
     /// Adds the effects that the plan lines do not show. Conflicts count as overwritten.
     fn with_effects(mut self) -> Self {
         let all = self.part.pieces.iter().zip(&self.lines);
@@ -223,8 +258,9 @@ impl PartialNeuVectorRestore<'_> {
         let (wanted, live, mut after) = (&self.part.wanted, &self.live, self.live.clone());
         after.pairs.extend(self.part.reduced(&due, live).pairs);
         let orders = self.part.rule_orders(&due, live, self.connection.target.keeps_sessions);
-        let mut warnings =
-            Vec::from_iter(orders.iter().filter_map(|it| notices::overtaken_rules(it, live)));
+        let mut warnings = Vec::from_iter(self.exclusion_notice());
+        warnings.extend(orders.iter().flat_map(|it| notices::competing_rules(it, &after)));
+        warnings.extend(due.iter().filter_map(|piece| notices::renumbered_rule(piece, live)));
         warnings.extend(notices::missing_dependencies([wanted, live, &after], &self.targets()));
         let keys = || due.iter().map(|piece| &piece.target);
         warnings.extend(notices::revived_credentials(ExportPair { wanted, found: live }, keys()));
@@ -240,7 +276,7 @@ impl PartialNeuVectorRestore<'_> {
         self
     }
 
-    /// Returns a key that has changed since planning, and that the restore would overwrite or overtake.
+    /// Returns a key that has changed since planning, and that the restore would overwrite or compete with.
     fn changed_key(&self, live: &Export, orders: &[RuleOrder]) -> Option<String> {
         let (written, mut opener) = (self.written(), self.input.opener.borrow_mut());
         let is_changed = |key: &String| {
@@ -249,11 +285,16 @@ impl PartialNeuVectorRestore<'_> {
                 !neuvector_format::changes(key, old, new, &mut opener).is_empty()
             })
         };
-        let shown: BTreeSet<&String> = self.orders.iter().flat_map(|it| &it.overtaken).collect();
-        let mut overtaken = orders.iter().flat_map(|order| &order.overtaken);
-        let unannounced =
-            overtaken.find(|key| !shown.contains(key)).filter(|_| !self.follows_other);
-        written.iter().map(|piece| piece.target.clone()).find(is_changed).or(unannounced.cloned())
+        let competitors = |orders: &[RuleOrder]| -> BTreeSet<String> {
+            orders
+                .iter()
+                .flat_map(|it| it.before.keys.iter().chain(&it.after.keys))
+                .cloned()
+                .collect()
+        };
+        let unannounced = (&competitors(orders) - &competitors(&self.orders)).pop_first();
+        let unannounced = unannounced.filter(|_| !self.follows_other);
+        written.iter().map(|piece| piece.target.clone()).find(is_changed).or(unannounced)
     }
 
     /// Returns the journal's record of the keys as they are in `export`.
@@ -365,8 +406,9 @@ impl PartialNeuVectorRestore<'_> {
         report.notes.extend(notices::missing_dependencies(exports, &self.targets()));
         for order in orders.iter().filter(|order| !self.orders.contains(order)) {
             report.notes.push(notices::resulting_order(order));
-            report.notes.extend(notices::overtaken_rules(order, &live));
+            report.notes.extend(notices::competing_rules(order, &result.found));
         }
+        report.notes.retain(|note| !self.warnings.contains(note));
         self.result = Some(result);
         Ok(report)
     }
@@ -468,6 +510,7 @@ impl TargetRestore for PartialNeuVectorRestore<'_> {
     fn apply<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, ()> {
         Box::pin(async move {
             self.report = self.execute(run).await?;
+            self.report.notes.extend(self.exclusion_notice());
             let all = self.part.pieces.iter().zip(&self.lines).zip(&mut self.report.items);
             for ((piece, line), item) in
                 all.filter(|((_, line), _)| line.action == RestoreAction::Unchanged)

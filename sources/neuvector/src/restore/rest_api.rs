@@ -96,10 +96,11 @@ impl RestApiRestore<'_> {
             if way.has_new_id {
                 keys.extend(PartialRestore::new_keys_in_same_list(piece, &self.part.wanted, live));
             }
-            let is_placed = !line.changes.iter().any(|change| change == "place");
+            let needs_write =
+                line.changes.iter().any(|it| it == "place" || it == super::partial::ENCRYPTION_KEY);
             match keys
                 .into_iter()
-                .find(|key| is_placed && self.check_restored(piece, live, key).is_ok())
+                .find(|key| !needs_write && self.check_restored(piece, live, key).is_ok())
             {
                 Some(key) => {
                     (line.action, line.reason) =

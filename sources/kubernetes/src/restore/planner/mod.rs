@@ -145,7 +145,7 @@ async fn apply_guards(
     volume_snapshots::skip_unrestorable(objects, snapshots, !include.is_empty());
     let as_content = status::kinds_with_inline_status(objects);
     finished_runs::skip_finished(objects, &as_content, include);
-    neuvector_secret::skip_if_in_use(api, objects, include).await;
+    neuvector_secret::skip_if_in_use(api, objects).await;
     own_releases.skip(objects);
     terminating_objects::skip_terminating(objects, !include.is_empty());
     agent_secrets::skip_agent_secrets(objects);

@@ -7,7 +7,7 @@
 use backup::items::records::attribute;
 use backup::opened::{BackupReadError, OpenedBackup};
 use backup::patterns::Patterns;
-use backup::restore::{RestoreAction, contents};
+use backup::restore::{FailureReason, OmissionReason, RestoreAction, contents};
 use neuvector_format::StoreSecret;
 use serde_json::Value;
 use zeroize::Zeroizing;
@@ -23,7 +23,10 @@ use crate::vendor::{NEUVECTOR_LABELS, NEUVECTOR_STORE_SECRET};
 /// The item in which a NeuVector source keeps the Secret that it verified against its export.
 const VERIFIED_ITEM: &[u8] = b"store-secret.json";
 
-const SKIPPED_REASON: &str = "replacing it while NeuVector's controllers run breaks their admission webhooks (a restore of NeuVector itself replaces it safely)";
+const IN_USE: &str =
+    "replacing it while NeuVector's controllers run breaks their admission webhooks";
+const STOP_FIRST: &str = "stop all NeuVector controllers first. Without a persistent volume, that erases \
+    their configuration, so read \"The store Secret\" in docs/neuvector.md";
 
 /// A NeuVector source's copy of the store Secret. The Kubernetes source of the same cluster has its
 /// own copy, which is useless or absent if the live Secret was replaced or deleted.
@@ -125,19 +128,23 @@ impl PlannedObject {
     }
 }
 
-/// Skips the store Secret if controller Pods may be running, unless it is selected by name.
-pub(crate) async fn skip_if_in_use(
-    api: &KubeApi,
-    objects: &mut [PlannedObject],
-    include: &Patterns,
-) {
-    if is_named(include) {
-        return;
-    }
+/// Keeps the live store Secret if controller Pods may be running. That fails the restore if the
+/// Secret is the only selected object.
+pub(crate) async fn skip_if_in_use(api: &KubeApi, objects: &mut [PlannedObject]) {
+    let is_wanted = objects.iter().filter(|it| !it.is_dependency).count() == 1;
     for object in objects.iter_mut().filter(|object| object.replaces_store_secret()) {
         let namespace = object.name.namespace.clone().unwrap_or_default();
-        if !api.pods(&namespace, NEUVECTOR_LABELS).await.is_ok_and(|pods| pods.is_empty()) {
-            object.skip(ActionGround::Omission, SKIPPED_REASON);
+        if api.pods(&namespace, NEUVECTOR_LABELS).await.is_ok_and(|pods| pods.is_empty()) {
+            continue;
+        }
+        if is_wanted {
+            object.refuse(FailureReason::Blocked.with_step(STOP_FIRST), IN_USE);
+        } else if object.propose(
+            ActionGround::Omission,
+            RestoreAction::Skip,
+            format!("{IN_USE}; {STOP_FIRST}"),
+        ) {
+            object.left_out = Some(OmissionReason::Unnamed);
         }
     }
 }

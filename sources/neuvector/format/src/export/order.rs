@@ -49,6 +49,8 @@ pub(crate) fn is_policy_incomplete(export: &Export) -> bool {
 pub(crate) struct RuleListEntry {
     pub(crate) id: u64,
     pub(crate) maker: u64,
+    /// Whether this is a network rule that denies traffic.
+    is_deny: bool,
     /// The entry's raw JSON.
     text: String,
 }
@@ -57,12 +59,12 @@ impl RuleListEntry {
     pub(crate) fn renumbered(&self, id: u64) -> Self {
         let mut value = parsed(&self.text);
         value["id"] = id.into();
-        Self { id, maker: self.maker, text: value.to_string() }
+        Self { id, text: value.to_string(), ..*self }
     }
 
     /// Returns the sort rank: federated rules first, then rules from custom resources, then all
     /// others.
-    const fn rank(&self) -> u8 {
+    pub(crate) const fn rank(&self) -> u8 {
         match self.maker {
             FEDERATED => 0,
             CRD_DEFINED => 1,
@@ -75,11 +77,11 @@ pub(crate) fn heads(export: &Export, list: &str) -> Vec<RuleListEntry> {
     let all = export.pairs.get(list).and_then(|text| serde_json::from_str(text).ok());
     let head = |text: &RawValue| {
         let value = parsed(text.get());
-        Some(RuleListEntry {
-            id: value["id"].as_u64()?,
-            maker: cfg_type_of(&value),
-            text: text.get().to_owned(),
-        })
+        let (id, maker) = (value["id"].as_u64()?, cfg_type_of(&value));
+        let is_deny = list == NETWORK_LIST
+            && maker != LEARNED
+            && export.value(&format!("{NETWORK_RULES}{id}"))["action"] == "deny";
+        Some(RuleListEntry { id, maker, is_deny, text: text.get().to_owned() })
     };
     Vec::<&RawValue>::into_iter(all.unwrap_or_default()).filter_map(head).collect()
 }
@@ -94,8 +96,20 @@ pub(crate) fn text(heads: &[RuleListEntry]) -> String {
     format!("[{}]", heads.iter().map(|head| &*head.text).collect::<Vec<_>>().join(","))
 }
 
+/// Returns a test of whether the deny rule `backup[own]` can move above a live rule without
+/// overtaking it. It can pass other deny rules, newer learned rules, and the rules that it preceded.
+fn passable(backup: &[RuleListEntry], own: usize) -> impl Fn(&RuleListEntry) -> bool {
+    let places: HashMap<u64, usize> = backup.iter().map(|head| head.id).zip(0..).collect();
+    move |other| {
+        other.rank() == backup[own].rank()
+            && places.get(&other.id).map_or(other.is_deny || other.maker == LEARNED, |at| {
+                *at > own || other.is_deny && backup[*at].is_deny
+            })
+    }
+}
+
 /// Returns the chosen rules that are missing from `live` or have moved relative to their neighbors
-/// in `past`.
+/// in `backup`.
 pub(crate) fn out_of_place(
     live: &[RuleListEntry],
     backup: &[RuleListEntry],
@@ -108,21 +122,31 @@ pub(crate) fn out_of_place(
         before.push(next);
         next = places.get(&head.id).filter(|_| !chosen.contains(&head.id)).map_or(next, |at| *at);
     }
-    let (mut last, mut moved) = (None, BTreeSet::new());
-    for (head, before) in backup.iter().zip(before.into_iter().rev()) {
+    let (mut last, mut moved, mut are_all_raised) = (None, BTreeSet::new(), true);
+    for (own, (head, before)) in backup.iter().zip(before.into_iter().rev()).enumerate() {
         let place = places.get(&head.id).copied();
         // If the neighbors swapped places, the preceding one decides.
         let fits = place > last && (place < Some(before) || Some(before) < last);
+        // `merged` moves a deny rule above its predecessor if that lets it pass an allow rule.
+        let is_raised = || {
+            let passed = place.zip(last).and_then(|(place, last)| live.get(place + 1..=last));
+            let passed: &[RuleListEntry] = passed.unwrap_or_default();
+            passed.iter().any(|other| !other.is_deny) && passed.iter().all(passable(backup, own))
+        };
         match chosen.contains(&head.id) && !fits {
-            true => _ = moved.insert(head.id),
+            true => {
+                are_all_raised = are_all_raised && head.is_deny && is_raised();
+                moved.insert(head.id);
+            }
             false => last = place.or(last),
         }
     }
-    moved
+    if are_all_raised { BTreeSet::new() } else { moved }
 }
 
 /// Returns the live list with each rule in `moved` placed after its predecessor in `backup`, and
-/// after the newer rules that directly follow it. All other rules keep their order.
+/// after the newer rules that directly follow it. A deny rule then moves above the allow rules that
+/// it can pass. All other rules keep their order.
 pub(crate) fn merged(
     live: &[RuleListEntry],
     backup: &[RuleListEntry],
@@ -160,9 +184,18 @@ pub(crate) fn merged(
         }
     }
     let retained = retained.into_iter().map(Some).chain([None]);
-    gaps.into_iter()
-        .zip(retained)
-        .flat_map(|(gap, head)| gap.into_iter().chain(head))
-        .cloned()
-        .collect()
+    let all = gaps.into_iter().zip(retained).flat_map(|(gap, head)| gap.into_iter().chain(head));
+    let mut all: Vec<RuleListEntry> = all.cloned().collect();
+    for (own, head) in backup.iter().enumerate() {
+        if head.is_deny
+            && moved.contains(&head.id)
+            && let Some(at) = all.iter().position(|other| other.id == head.id)
+        {
+            let can_pass = passable(backup, own);
+            let above = (0..at).rev().take_while(|other| can_pass(&all[*other]));
+            let top = above.filter(|other| !all[*other].is_deny).last().unwrap_or(at);
+            all[top..=at].rotate_right(1);
+        }
+    }
+    all
 }

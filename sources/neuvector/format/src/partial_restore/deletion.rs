@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::references::{owning_group, references};
-use crate::export::order;
+use crate::export::{LEARNED, cfg_type_of, order};
 use crate::{Export, ExportPair, FieldDecryptor, KeyComparison, endpoint};
 
 /// The endpoints whose keys can be deleted, with their API paths. An endpoint precedes those to
@@ -79,23 +79,33 @@ impl DeletionPlan {
                 let reason = match (others.find(|other| !is_deleted(other)), owning_group(key)) {
                     (Some(other), _) => format!("{other} refers to it"),
                     (None, Some(group)) if keys.contains(&group) => return None,
-                    (None, Some(group)) => format!("it belongs to {group}, which stays"),
+                    (None, Some(group)) => format!("{group} is kept"),
                     (None, None) if request(live, key).is_some() => return None,
-                    (None, None) => "undo cannot delete such an item".to_owned(),
+                    (None, None) => {
+                        format!("the API cannot delete {} items", endpoint::split(key).0)
+                    }
                 };
                 Some((key.clone(), reason))
             };
-            let more: BTreeMap<String, String> = keys.iter().filter_map(obstacle).collect();
-            if more.is_empty() {
+            let blocked: BTreeMap<String, String> = keys.iter().filter_map(obstacle).collect();
+            if blocked.is_empty() {
                 break;
             }
-            keys.retain(|key| !more.contains_key(key));
-            kept.extend(more);
+            keys.retain(|key| !blocked.contains_key(key));
+            kept.extend(blocked);
         }
+        // NeuVector refuses to delete a learned group that has members. Such a group therefore comes
+        // first, and its rules are deleted only with it.
+        let is_learned =
+            |key: &&String| key.starts_with("group/") && cfg_type_of(&live.value(key)) == LEARNED;
+        let learned: BTreeSet<String> = keys.iter().filter(is_learned).cloned().collect();
+        keys.retain(|key| references(live, key).is_disjoint(&learned));
         let mut all =
             Vec::from_iter(keys.into_iter().filter_map(|key| Some((request(live, &key)?, key))));
         // A verifier's key extends the key of its root of trust, so it comes first.
-        all.sort_by_cached_key(|((position, _), key)| (*position, Reverse(key.clone())));
+        all.sort_by_cached_key(|((position, _), key)| {
+            (!learned.contains(key), *position, Reverse(key.clone()))
+        });
         Self { requests: all.into_iter().map(|((_, path), key)| (key, path)).collect(), kept }
     }
 }

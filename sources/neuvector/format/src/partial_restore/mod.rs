@@ -239,6 +239,8 @@ fn reasons(
     let mut left: Vec<String> = reasons.keys().cloned().collect();
     while let Some(key) = left.pop() {
         let mut missing = references(backup, &key);
+        // A server grants access to everyone that it authenticates, so it must be selected.
+        missing.retain(|needed| !needed.starts_with("server/"));
         missing.insert(key);
         missing.retain(|needed| !live.pairs.contains_key(needed));
         let groups = missing.iter().filter_map(|needed| needed.strip_prefix("group/"));

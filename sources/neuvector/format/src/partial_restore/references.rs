@@ -62,7 +62,7 @@ pub(crate) fn owning_group(key: &str) -> Option<String> {
 }
 
 /// Returns the keys to which a key refers. A webhook is returned as `webhook/NAME`.
-pub(crate) fn references(export: &Export, key: &str) -> BTreeSet<String> {
+pub fn references(export: &Export, key: &str) -> BTreeSet<String> {
     let ((endpoint, name), value) = (endpoint::split(key), export.value(key));
     let mut named = Vec::new();
     for [_, path, target] in REFERENCES.into_iter().filter(|[from, ..]| *from == endpoint) {
@@ -79,6 +79,24 @@ pub(crate) fn references(export: &Export, key: &str) -> BTreeSet<String> {
     named.retain(|(target, name)| !name.is_empty() && !is_built_in(target, name));
     let keys = named.into_iter().map(|(target, name)| format!("{target}/{name}"));
     keys.chain(owning_group(key)).filter(|target| target != key).collect()
+}
+
+/// Describes the roles that a user, an API key or an authentication server grants.
+pub fn granted_roles(export: &Export, key: &str) -> BTreeSet<String> {
+    let (endpoint, value, mut roles) = (endpoint::split(key).0, export.value(key), BTreeSet::new());
+    for [_, path, _] in
+        REFERENCES.into_iter().filter(|[from, _, to]| [*from, *to] == [endpoint, ROLE])
+    {
+        let kind = match path {
+            "role" => "role",
+            "role_domains.#" => "namespace role",
+            "*.default_role" => "default role",
+            _ => "mapped role",
+        };
+        let names = names_at(&value, path).into_iter().filter(|name| !name.is_empty());
+        roles.extend(names.map(|name| format!("{kind} {name}")));
+    }
+    roles
 }
 
 fn exists(export: &Export, target: &str) -> bool {

@@ -9,12 +9,16 @@ use std::ops::Range;
 use serde_json::Value;
 
 use crate::export::order::{self, RuleListEntry};
-use crate::export::{USER_DEFINED, cfg_type_of};
+use crate::export::{LEARNED, USER_DEFINED, cfg_type_of};
 use crate::{Export, endpoint};
 
-/// Returns the ID range for user-defined rules.
-fn ids_of(key: &str) -> Range<u64> {
-    if key.starts_with("admission_control/") { 1000..100_000 } else { 1..10_000 }
+/// Returns the range of IDs for a rule that is user-defined or learned.
+fn ids_of(key: &str, rule: &Value) -> Range<u64> {
+    match cfg_type_of(rule) {
+        _ if key.starts_with("admission_control/") => 1000..100_000,
+        LEARNED => 10_001..100_000,
+        _ => 1..10_000,
+    }
 }
 
 /// Returns the keys that a sibling rule with this ID could have. Deny and exception rules share one
@@ -42,6 +46,7 @@ fn content(key: &str, rule: &Value) -> String {
 fn is_different_rule(key: &str, was: &Value, is: &Value) -> bool {
     let differs = |field: &str| was[field] != is[field];
     match endpoint::split(key).0 {
+        "policy" if cfg_type_of(was) == LEARNED => differs("from") || differs("to"),
         "policy" => differs("created_at") && content(key, was) != content(key, is),
         "response_rule" => differs("event") || differs("group"),
         _ => differs("comment") && was["criteria"][0]["name"] != is["criteria"][0]["name"],
@@ -87,7 +92,7 @@ pub(crate) fn targets<'k>(
             live.pairs.contains_key(other)
                 && (other != *key || is_different_rule(key, &was, &live.value(key)))
         };
-        cfg_type_of(&was) == USER_DEFINED && keys_of(key, id).iter().any(has_it)
+        [USER_DEFINED, LEARNED].contains(&cfg_type_of(&was)) && keys_of(key, id).iter().any(has_it)
     };
     let given_away: Vec<&String> = keys.filter(is_given_away).collect();
     let newer = live.pairs.keys().filter(|key| {
@@ -95,7 +100,7 @@ pub(crate) fn targets<'k>(
     });
     let mut newer: HashMap<String, String> =
         newer.map(|key| (content(key, &live.value(key)), key.clone())).collect();
-    let mut left = HashMap::<&str, Range<u64>>::new();
+    let mut left = HashMap::<(&str, u64), Range<u64>>::new();
     let target = |key: &'k String| {
         let is_free = |id: &u64| {
             keys_of(key, *id)
@@ -103,8 +108,9 @@ pub(crate) fn targets<'k>(
                 .all(|key| !backup.pairs.contains_key(key) && !live.pairs.contains_key(key))
         };
         let free = || {
+            let ids = ids_of(key, &backup.value(key));
             let id =
-                left.entry(endpoint::split(key).0).or_insert_with(|| ids_of(key)).find(is_free)?;
+                left.entry((endpoint::split(key).0, ids.start)).or_insert(ids).find(is_free)?;
             Some(format!("{}/{id}", key.rsplit_once('/')?.0))
         };
         Some((key.clone(), newer.remove(&content(key, &backup.value(key))).or_else(free)?))
@@ -112,7 +118,7 @@ pub(crate) fn targets<'k>(
     given_away.into_iter().filter_map(target).collect()
 }
 
-/// Returns a copy of `past` with the rules moved to their target IDs, including in the order lists.
+/// Returns a copy of `backup` with the rules moved to their target IDs, including in the order lists.
 pub(crate) fn renumbered(backup: &Export, targets: &BTreeMap<String, String>) -> Export {
     let (mut wanted, mut lists) = (backup.clone(), HashMap::<String, HashMap<u64, u64>>::new());
     for (key, target) in targets {

@@ -1,5 +1,7 @@
 //! Tests for partial restores: rule order, ID conflicts and dependencies.
 
+use std::collections::BTreeSet;
+
 use neuvector_format::{Export, FieldDecryptor, InclusionReason, KeyComparison, PartialRestore};
 use serde_json::{Value, json};
 
@@ -112,11 +114,46 @@ fn no_merge_drops_duplicates_or_moves_unselected_rules() {
     }
 }
 
+fn rule_key(id: u64) -> String {
+    format!("policy/default/rule/{id}")
+}
+
+fn with_deny_rules(ids: &[u64], denying: &[u64]) -> Export {
+    let mut export = with_rules(ids);
+    for id in ids.iter().filter(|id| denying.contains(id)) {
+        change(&mut export, &rule_key(*id), |rule| rule["action"] = "deny".into());
+    }
+    export
+}
+
 #[test]
-fn restored_rules_never_overtake_newer_rules_unannounced() {
-    let mut random = fastrand::Rng::with_seed(20_270_104);
-    let (key, mut announced) = (|id: u64| format!("policy/default/rule/{id}"), 0);
-    for _ in 0..2000 {
+fn deny_rules_pass_allow_rules_without_overtaking() {
+    // Rule 9 is restored. Rules 7 to 9 deny.
+    for (backup, live, expected, competitors) in [
+        (&[1, 9][..], &[1, 500, 501, 8][..], &[1, 9, 500, 501, 8][..], (0, 0)),
+        (&[1, 9], &[1, 500, 2], &[1, 500, 2, 9], (1, 1)),
+        (&[7, 9, 3], &[3, 7], &[9, 3, 7], (0, 0)),
+        (&[1, 9, 3], &[3, 1], &[3, 1, 9], (1, 0)),
+        (&[1, 9, 3], &[1, 2, 3], &[1, 2, 9, 3], (1, 0)),
+        (&[500, 9], &[500], &[500, 9], (0, 0)),
+    ] {
+        let [backup, live] = [backup, live].map(|ids| with_deny_rules(ids, &[7, 8, 9]));
+        let part = part(&backup, &live, |key| key == rule_key(9));
+        let after = imported(&part, &live);
+        assert_eq!(order(&after), expected);
+        assert_eq!(
+            part.compare_entries(&after, &mut FieldDecryptor::default()),
+            [KeyComparison::Equal]
+        );
+        let before = part.rule_orders(&Vec::from_iter(&part.pieces), &live, false).remove(0).before;
+        assert_eq!((before.keys.len(), before.learned), competitors, "{expected:?}");
+    }
+}
+
+#[test]
+fn every_changed_precedence_of_opposite_rules_is_announced() {
+    let (mut random, mut announced) = (fastrand::Rng::with_seed(20_270_104), [0, 0]);
+    for _ in 0..3000 {
         let mut then: Vec<u64> = (1..=8).filter(|_| random.u8(..4) > 0).collect();
         random.shuffle(&mut then);
         let chosen: Vec<u64> = then.iter().copied().filter(|_| random.bool()).collect();
@@ -125,41 +162,109 @@ fn restored_rules_never_overtake_newer_rules_unannounced() {
             random.shuffle(&mut now);
         }
         // A newer rule can have the ID of a deleted one, whether or not that is restored.
-        let newer: Vec<u64> =
-            (1..=12).filter(|id| !now.contains(id) && random.u8(..4) == 0).collect();
+        let newer: Vec<u64> = (1..=12)
+            .chain(500..503)
+            .filter(|id| !now.contains(id) && random.u8(..4) == 0)
+            .collect();
         newer.iter().for_each(|id| now.insert(random.usize(..=now.len()), *id));
+        let denying: Vec<u64> = (1..=12).filter(|_| random.bool()).collect();
         let first = if random.bool() { &[1000][..] } else { &[] };
-        let [backup, mut live] = [&then, &now].map(|ids| with_rules(&[first, ids].concat()));
+        let [backup, mut live] =
+            [&then, &now].map(|ids| with_deny_rules(&[first, ids].concat(), &denying));
         for id in &newer {
-            change(&mut live, &key(*id), |rule| {
-                (rule["created_at"], rule["action"]) = ("later".into(), "deny".into())
+            change(&mut live, &rule_key(*id), |rule| {
+                (rule["created_at"], rule["ports"]) = ("later".into(), "any".into())
             });
         }
-        let part = part(&backup, &live, |other| chosen.iter().any(|id| key(*id) == other));
+        let part = part(&backup, &live, |other| chosen.iter().any(|id| rule_key(*id) == other));
         let written =
             Vec::from_iter(part.pieces.iter().filter(|it| it.comparison != KeyComparison::Equal));
-        let (after, case) =
-            (order(&imported(&part, &live)), format!("{then:?} {now:?} {newer:?} {chosen:?}"));
+        let result = imported(&part, &live);
+        let after = order(&result);
+        let case = format!("{then:?} {now:?} {newer:?} {chosen:?} {denying:?}: {after:?}");
+        let compared = part.compare_entries(&result, &mut FieldDecryptor::default());
+        assert!(compared.iter().all(|it| *it == KeyComparison::Equal), "{case}");
         let Some(plan) = part.rule_orders(&written, &live, false).pop() else {
             assert_eq!(after, order(&live), "{case}");
             continue;
         };
         assert_eq!(Vec::from_iter(plan.ids.iter().map(|(id, _)| *id)), after, "{case}");
-        let is_restored = |id: u64| written.iter().any(|piece| piece.target == key(id));
-        let below: Vec<u64> = after.iter().copied().skip_while(|id| !is_restored(*id)).collect();
-        for id in below.iter().filter(|id| newer.contains(id)) {
-            assert!(plan.overtaken.contains(&key(*id)), "{id} in {case}");
-            announced += 1;
+        let restored = |id: u64| written.iter().find(|piece| piece.target == rule_key(id));
+        let is_deny = |id: u64| result.value(&rule_key(id))["action"] == "deny";
+        let old_place = |id: u64| {
+            let key = restored(id).map_or(rule_key(id), |piece| piece.key.clone());
+            let mut ids = first.iter().chain(&then);
+            ids.position(|old| rule_key(*old) == key).filter(|_| !newer.contains(&id))
+        };
+        let mut expected = [BTreeSet::new(), BTreeSet::new()];
+        for (at, own) in after.iter().copied().enumerate().filter(|(_, id)| restored(*id).is_some())
+        {
+            for (other_at, other) in after.iter().copied().enumerate() {
+                let was_later = old_place(other).map(|place| Some(place) > old_place(own));
+                if is_deny(own) != is_deny(other) && was_later != Some(other_at > at) {
+                    expected[usize::from(other_at > at)].insert(other);
+                }
+            }
+            // A deny rule stays behind a learned or later rule only to avoid overtaking an allow rule.
+            let mut above = after[..at].iter().copied().rev().filter(|id| !is_deny(*id));
+            if is_deny(own)
+                && let Some(nearest) = above.next()
+            {
+                assert!(
+                    !(500..1000).contains(&nearest) && old_place(nearest) < old_place(own),
+                    "{case}"
+                );
+            }
         }
-        // Only an older rule that must stay in its place can separate the two.
-        let is_created = |id: u64| is_restored(id) && !now.contains(&id);
-        assert!(!after.windows(2).any(|it| is_created(it[0]) && newer.contains(&it[1])), "{case}");
-        assert!(
-            plan.overtaken.iter().all(|other| below.iter().any(|id| key(*id) == *other)),
-            "{case}"
-        );
+        for (side, rules) in [&plan.before, &plan.after].into_iter().enumerate() {
+            let (learned, others): (Vec<u64>, Vec<u64>) =
+                expected[side].iter().partition(|id| (500..1000).contains(*id));
+            let keys = BTreeSet::from_iter(others.into_iter().map(rule_key));
+            assert_eq!(BTreeSet::from_iter(rules.keys.clone()), keys, "{case}");
+            assert_eq!(rules.learned, learned.len() as u64, "{case}");
+            announced[side] += keys.len();
+        }
     }
-    assert!(announced > 100, "{announced}");
+    assert!(announced.iter().all(|count| *count > 100), "{announced:?}");
+}
+
+#[test]
+fn admission_rules_compete_across_their_lists() {
+    let (backup, mut live) = (example(), example());
+    let key = |rest: &str| format!("admission_control/{rest}");
+    let own = key("default/rule/validate/deny/1001");
+    live.pairs.remove(&own);
+    for (list, id, origin) in [
+        ("fed/rules/validate/fed_admctrl_exception", 100_001, 4),
+        ("default/rules/validate/exception", 1009, 2),
+    ] {
+        let rule = json!({"id": id, "cfg_type": origin});
+        change(&mut live, &key(list), |heads| *heads = json!([rule]));
+        change(&mut live, &key(&format!("{}/{id}", list.replace("rules", "rule"))), |it| {
+            *it = rule
+        });
+    }
+    let part = part(&backup, &live, |other| other == own);
+    assert_eq!(
+        part.rule_orders(&Vec::from_iter(&part.pieces), &live, false)[0].before.keys,
+        ["default/rule/validate/exception/1009", "fed/rule/validate/fed_admctrl_exception/100001"]
+            .map(key)
+    );
+}
+
+#[test]
+fn a_learned_rule_spares_the_newer_rule_with_its_id() {
+    let learned = |to: &str, ports: &str| {
+        let mut export = with_rules(&[500]);
+        change(&mut export, &rule_key(500), |it| {
+            (it["to"], it["ports"]) = (to.into(), ports.into())
+        });
+        export
+    };
+    for (live, id) in [(learned("nv.b", "tcp/1"), 10_001), (learned("nv.a", "tcp/2"), 500)] {
+        let part = part(&learned("nv.a", "tcp/1"), &live, |key| key == rule_key(500));
+        assert_eq!(part.pieces[0].target, rule_key(id));
+    }
 }
 
 #[test]
@@ -174,7 +279,7 @@ fn a_restored_exception_overtakes_newer_and_edited_deny_rules() {
     });
     let part = part(&backup, &live, |other| other == key("exception/1002"));
     let orders = part.rule_orders(&Vec::from_iter(&part.pieces), &live, false);
-    assert_eq!(orders[0].overtaken, [key("deny/1000"), key("deny/1009")]);
+    assert_eq!(orders[0].after.keys, [key("deny/1000"), key("deny/1009")]);
 }
 
 #[test]

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use neuvector_format::{
-    DeletionPlan, Export, ExportPair, FieldDecryptor, dangling_references, revives_credential,
+    DeletionPlan, Export, ExportPair, FieldDecryptor, dangling_references, granted_roles,
+    revives_credential,
 };
 use serde_json::{Value, json};
 
@@ -68,8 +69,13 @@ fn every_reference_is_restored_reported_and_respected() {
     for (key, value, target) in cases() {
         let (backup, live) = (with(&[(key, value.clone()), (target, json!({}))]), example());
         let after = imported(&part(&backup, &live, |other| other == key), &live);
-        assert!(after.pairs.contains_key(target), "{key} {value}");
-        assert!(missing([&backup, &live, &after]).iter().all(|(it, _)| it != target));
+        // A server is only reported, because it would grant access.
+        let is_restored = !target.starts_with("server/");
+        assert_eq!(after.pairs.contains_key(target), is_restored, "{key} {value}");
+        assert_eq!(
+            missing([&backup, &live, &after]).iter().all(|(it, _)| it != target),
+            is_restored
+        );
 
         let without = with(&[(key, value.clone())]);
         let dangling = missing([&backup, &live, &without]);
@@ -148,7 +154,13 @@ fn only_regained_access_counts_as_revived() {
         ("user/nina", user("admin", "a"), user("reader", "a"), true),
         ("user/nina", json!({"role_domains": {"admin": ["shop"]}}), Value::Null, true),
         ("user/nina", user("admin", "a"), user("admin", "a"), false),
-        ("user/nina", user("reader", "a"), user("admin", "a"), false),
+        ("user/nina", user("reader", "a"), user("admin", "a"), true),
+        ("user/nina", user("auditor", "a"), user("auditor", "b"), true),
+        ("user/nina", json!({"role_domains": {}}), json!({"role_domains": null}), false),
+        ("server/sso", json!({"enable": true}), Value::Null, true),
+        ("server/sso", json!({"enable": true}), json!({"enable": false}), true),
+        ("server/sso", json!({"enable": true}), json!({"enable": true}), false),
+        ("server/sso", json!({"enable": false}), Value::Null, false),
         ("apikey/ci", key("a"), Value::Null, true),
         ("apikey/ci", key("a"), key("b"), true),
         ("apikey/ci", key("a"), key("a"), false),
@@ -156,4 +168,16 @@ fn only_regained_access_counts_as_revived() {
         let (wanted, found) = (&with(&[(name, was.clone())]), &with(&[(name, is.clone())]));
         assert_eq!(revives_credential(ExportPair { wanted, found }, name), expected, "{was} {is}");
     }
+}
+
+#[test]
+fn namespace_default_and_mapped_roles_are_named() {
+    let saml = json!({"default_role": "reader", "group_mapped_roles": [{"global_role": "admin"}]});
+    let export = with(&[
+        ("user/nina", json!({"role": "", "role_domains": {"admin": ["shop"]}})),
+        ("server/sso", json!({"saml": saml})),
+    ]);
+    let roles = |key| Vec::from_iter(granted_roles(&export, key));
+    assert_eq!(roles("user/nina"), ["namespace role admin"]);
+    assert_eq!(roles("server/sso"), ["default role reader", "mapped role admin"]);
 }

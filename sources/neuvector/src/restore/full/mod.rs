@@ -23,7 +23,7 @@ use super::backup_contents::NeuVectorRestoreInput;
 use super::connection::{ControllerLoginState, NeuVectorConnection, RequiredAccess, with_remedy};
 use super::resources::{self, NeuVectorResources, ResourcePhase};
 use super::{TARGET_NAME, lines};
-pub(super) use plan::plan;
+pub(super) use plan::{check_access_after_import, plan};
 
 /// Maximum number of import attempts. An import that fails to get a lock still reports `done`, and
 /// a failed import stays partially applied.

@@ -42,7 +42,7 @@ pub(in super::super) async fn plan<'p>(
             field.pointer, field.key
         ));
     }
-    warnings.extend(check_access_after_import(&input, &connection)?);
+    warnings.extend(check_access_after_import(&input.backup.export, &input, &connection)?);
     let (pods, live_secret) = (connection.pods().await?, connection.secret().await?);
     input.add_live_keys(live_secret.as_ref().map(|live| &live.secret));
     let found = match connection.try_login(RequiredAccess::Write).await? {
@@ -202,7 +202,8 @@ async fn require_complete_backup(
                 by_key.get(&key).is_some_and(|(all, opened)| opened * 2 >= *all)
             }
         };
-        if !is_damaged {
+        // An undo has no other backup to choose.
+        if !is_damaged && !input.opened.is_safety_file() {
             let message = format!(
                 "field {} of {} in the backup is unusable: {failure}",
                 field.pointer, field.key
@@ -215,12 +216,12 @@ async fn require_complete_backup(
 }
 
 /// Refuses an import that no available credential could verify, and warns about one that could not
-/// be retried.
-fn check_access_after_import(
+/// be retried. `export` has the users and API keys after the import.
+pub(in super::super) fn check_access_after_import(
+    export: &Export,
     input: &NeuVectorRestoreInput<'_>,
     connection: &NeuVectorConnection<'_>,
 ) -> Result<Option<String>, RestoreError> {
-    let export = &input.backup.export;
     let now = input.opened.env().clock.now().as_millis() / 1000;
     let has_login = connection
         .target
@@ -243,8 +244,8 @@ fn check_access_after_import(
         )),
         false => Err(refusal(
             Code::KeyMissing,
-            "a full restore would lock strongroom out of NeuVector before it can verify the \
-             result. The import replaces all NeuVector users and API keys with those in the \
+            "this restore would lock strongroom out of NeuVector before it can verify the \
+             result. The import replaces NeuVector users and API keys with those in the \
              backup, and no available credential would be valid afterwards",
             "pass an API key that is in the backup with --neuvector-key-file, or the `admin` \
              password from the time of the backup with --neuvector-password-file. If that password \
