@@ -65,6 +65,10 @@ impl CommandLine {
             RequestChange::Compare if self.has("--diff") => return None,
             RequestChange::Compare => {
                 line.words.retain(|word| word != "--wait" && word != "--dry-run");
+                // With `overwrite`, a Vault is never reported as equal, because its tokens are replaced too.
+                if self.has("--to-vault") {
+                    line = line.without("--on-conflict");
+                }
                 // Manifests have no diff.
                 let preview = if self.has("--format") { "--dry-run" } else { "--diff" };
                 line.without("--wait-timeout").with(&[preview])

@@ -74,7 +74,8 @@ pub struct SnapshotSource {
     origin: Vec<u8>,
     contents: BTreeMap<Vec<u8>, SnapshotItemContent>,
     source_issues: SourceIssues,
-    keys_stay: bool,
+    /// The paths whose items are carried over from the previous backup.
+    kept: Vec<String>,
 }
 
 impl SnapshotSource {
@@ -92,7 +93,7 @@ impl SnapshotSource {
             origin: serde_json::to_vec(origin).unwrap_or_default(),
             contents: BTreeMap::from([(Vec::new(), root)]),
             source_issues: Vec::new(),
-            keys_stay: false,
+            kept: Vec::new(),
         }
     }
 
@@ -126,8 +127,14 @@ impl SnapshotSource {
     }
 
     /// Carries over the keys from the previous backup, which still match this snapshot.
-    pub const fn keep_last_keys(&mut self) {
-        self.keys_stay = true;
+    pub fn keep_last_keys(&mut self) {
+        self.keep_last(KEYS);
+    }
+
+    /// Carries over the items at and below a path that cannot be listed, so that they do not count
+    /// as deleted.
+    pub fn keep_last(&mut self, path: &str) {
+        self.kept.push(path.trim_end_matches('/').to_owned());
     }
 
     fn end(&self, path: &[u8], record: &SnapshotEntryRecord) -> EntryMetadata {
@@ -190,9 +197,7 @@ impl Source for SnapshotSource {
         }
         let mut listing =
             SourceListing { source_issues: self.source_issues.clone(), ..SourceListing::default() };
-        if self.keys_stay {
-            listing.unknown.add(KEYS.into());
-        }
+        self.kept.iter().for_each(|path| listing.unknown.add(path.as_bytes().into()));
         Ok(listing)
     }
 

@@ -21,9 +21,15 @@ proto_types::finding_kinds! {
     /// damage `core/shamir-kek` when the unseal keys of a namespace are rotated.
     CANNOT_RESTART = "source-vault-cannot-restart", Critical, ByItself,
         "do not restart any node. With a key, `strongroom backup show NAME` names the entry. For \
-         core/shamir-kek, rotate the root's unseal keys now with `bao operator rotate-keys`, and save \
-         the new keys where the agent reads them. For another entry, follow \"Damaged entries\" in \
-         docs/vault.md";
+         core/shamir-kek, rotate the root's unseal keys now: run `bao operator rotate-keys -init \
+         -key-shares=N -key-threshold=T` with the numbers in `bao status`, and then `bao operator \
+         rotate-keys` once per key. Then replace the old root keys where the agent reads them. For another entry, \
+         follow \"Damaged entries\" in docs/vault.md";
+    /// The agent's unseal keys no longer decrypt an OpenBao namespace that has its own seal. The snapshot
+    /// is intact, but the backup lacks that namespace's current keys, so it is incomplete.
+    NAMESPACE_KEYS_WRONG = "source-vault-namespace-keys-wrong", Warning, ByItself,
+        "replace the namespace's keys in `keys_file` with its current ones, and keep the other keys \
+         and the root token there. If the backup should not have them, remove the old ones";
     /// Vault has revoked the root token that is stored with its unseal keys. After a restore into
     /// new nodes, that token does not give access, and Vault 2 refuses `generate-root` without a
     /// token by default.

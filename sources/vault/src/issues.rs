@@ -21,6 +21,12 @@ pub(super) const CANNOT_RESTART: SourceIssue = SourceIssue::failure(&IssueDetail
      restart or leader change",
     Some("an entry that Vault needs to start is damaged"),
 ));
+pub(super) const NAMESPACE_KEYS_WRONG: SourceIssue =
+    SourceIssue::of_source(&IssueDetails::of_source(
+        &finding::NAMESPACE_KEYS_WRONG,
+        "the unseal keys no longer decrypt a namespace that has its own seal",
+        Some("the unseal keys no longer decrypt a namespace"),
+    ));
 pub(super) const ROOT_TOKEN_REVOKED: SourceIssue =
     SourceIssue::of_source(&IssueDetails::of_source(
         &finding::ROOT_TOKEN_REVOKED,
@@ -82,8 +88,8 @@ pub(super) const WIPE_OUT: SourceIssue = SourceIssue::of_source(&IssueDetails::o
 ));
 
 pub(super) const ALL: [SourceIssue; 15] = [
+    NAMESPACE_KEYS_WRONG,
     CANNOT_RESTART,
-    crate::consul::auth_methods::UNREADABLE,
     KEYS_WRONG,
     DAMAGED,
     ROOT_TOKEN_REVOKED,

@@ -15,6 +15,7 @@ pub mod consul;
 pub mod finding_kinds;
 mod issues;
 mod key_file;
+mod name_list;
 mod rbac;
 mod records;
 pub mod restore;

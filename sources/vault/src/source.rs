@@ -40,7 +40,8 @@ struct VaultBackupRun<'a> {
 
 /// Result of decrypting a snapshot with the unseal keys.
 enum UnsealKeyCheck {
-    Opened(Box<DecryptedVault>, KeyFile),
+    /// The flag is set if some of the keys decrypt nothing.
+    Opened(Box<DecryptedVault>, KeyFile, bool),
     /// The keys decrypt the keyring, but the entire snapshot is unusable.
     Damaged(String, KeyFile),
     Not(SourceIssue, String),
@@ -253,7 +254,7 @@ impl<'a> VaultBackupRun<'a> {
         recovery: Option<&KeyFile>,
     ) -> Option<bool> {
         let snapshot = outline.snapshot();
-        if let UnsealKeyCheck::Opened(opened, file) = key_check
+        if let UnsealKeyCheck::Opened(opened, file, _) = key_check
             && let Some(token) = &file.root_token
         {
             return Some(opened.catalog.tokens.accepts(token, snapshot.archive.taken));
@@ -340,7 +341,7 @@ impl<'a> VaultBackupRun<'a> {
                 let mut file = KeyFile::new(&outline.seal, &opened.shares, &keys, prefix);
                 file.namespace_keys_hex =
                     opened.namespace_shares.iter().map(|share| share.hex().to_string()).collect();
-                UnsealKeyCheck::Opened(Box::new(opened), file)
+                UnsealKeyCheck::Opened(Box::new(opened), file, fitting < found)
             }
             Err(VaultDecryptError::Flaw(flaw)) => match outline.matching_shares(&keys) {
                 Err(_) if outline.seal.is_shamir() => {
@@ -408,13 +409,13 @@ impl<'a> VaultBackupRun<'a> {
         {
             about.push_str("; decryption was not checked");
         }
-        if let UnsealKeyCheck::Opened(opened, _) = &key_check
+        if let UnsealKeyCheck::Opened(opened, ..) = &key_check
             && !opened.catalog.damaged.is_empty()
         {
             about += &format!("; damaged: {}", DamagedEntry::list(&opened.catalog.damaged));
         }
         let has_sealed_namespaces =
-            matches!(&key_check, UnsealKeyCheck::Opened(opened, _) if opened.catalog.unopened > 0);
+            matches!(&key_check, UnsealKeyCheck::Opened(opened, ..) if opened.catalog.unopened > 0);
         let origin = SnapshotOrigin { has_sealed_namespaces, ..self.origin(&outline, cluster_id) };
         let mut taken = SnapshotSource::new(self.name, &origin, about);
         taken.add_snapshot(outline.snapshot().clone());
@@ -437,7 +438,7 @@ impl<'a> VaultBackupRun<'a> {
             Some(true) | None => {}
         }
         let has_keys = match key_check {
-            UnsealKeyCheck::Opened(opened, file) => {
+            UnsealKeyCheck::Opened(opened, file, has_unused_keys) => {
                 if outline.seal.is_shamir() {
                     taken.add_key(KEYS, file.bytes());
                 } else if let Ok(Some(recovery)) = &mut recovery {
@@ -446,7 +447,18 @@ impl<'a> VaultBackupRun<'a> {
                 }
                 records::all(&opened.catalog)
                     .for_each(|(path, record)| taken.add_record(path, record));
-                if opened.catalog.unopened > 0 {
+                let sealed = &opened.catalog.sealed_namespaces;
+                sealed.iter().for_each(|namespace| taken.keep_last(namespace));
+                let mut last =
+                    self.opening.items.iter().filter(|item| item.key.source == self.name);
+                let is_sealed =
+                    |path: &[u8]| sealed.iter().any(|it| path.starts_with(it.as_bytes()));
+                if has_unused_keys && last.any(|item| is_sealed(&item.key.path)) {
+                    taken.add_issue(
+                        issues::NAMESPACE_KEYS_WRONG,
+                        "a namespace was decrypted before",
+                    );
+                } else if opened.catalog.unopened > 0 {
                     taken.add_issue(issues::SEAL_UNREADABLE, "a namespace has its own seal");
                 }
                 // The names are only in the backup, because the reason is logged (invariant K1).

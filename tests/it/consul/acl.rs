@@ -9,7 +9,9 @@ use tests::servers::consul::Consul;
 use tests::servers::http_helpers;
 use tests::{Agent, SharedFleet, text};
 
-use crate::vault::backup::{assert_findings, back_up_complete, enroll_agent, restore, undo};
+use crate::vault::backup::{
+    assert_findings, back_up, back_up_complete, enroll_agent, restore, undo,
+};
 
 const OVERWRITE: [&str; 3] = ["--to-consul", "--on-conflict", "overwrite"];
 
@@ -107,4 +109,102 @@ async fn consul_full_restore_keeps_auth_methods_and_warns_of_deleted_tokens() {
     let from_file = ["restore", "--from", text(&file), "--consul-address", &address];
     let plan = agent.cli.json(&[&from_file[..], &dry_run].concat()).await;
     assert!(plan["warnings"].to_string().contains("auth method west"), "{plan}");
+}
+
+#[tests::second_tier]
+async fn consul_secondary_datacenter_is_backed_up_and_restored() {
+    let test = "consul_secondary_datacenter_is_backed_up_and_restored";
+    let wan = [(); 2].map(|()| Port::reserve());
+    let with_wan = |config: &mut serde_json::Value| {
+        config["ports"]["serf_wan"] = wan[0].number().into();
+        config["connect"] = json!({"enabled": true});
+    };
+    let Some(primary) = Consul::start_with(test, true, with_wan).await else { return };
+    let token = primary
+        .token(
+            "backup",
+            "acl = \"write\"\nkeyring = \"read\"\nkey_prefix \"\" { policy = \"write\" }",
+        )
+        .await;
+    let mut secondary = primary.start_secondary(&wan).await;
+    let (_fleet, agent) = enroll_agent(&format!(
+        "[[sources]]\nkind = \"consul\"\naddress = {:?}\ntoken_file = {:?}\n",
+        secondary.address(),
+        secondary.file("token", &token)
+    ))
+    .await;
+    let backup = back_up_complete(&agent).await;
+    assert_findings(&agent, &[]).await;
+    for selection in [&["--include", "kv/first"][..], &[]] {
+        secondary.call("PUT", "kv/first", "newer").await;
+        let report =
+            restore(&agent, backup, &[&OVERWRITE[..], selection].concat()).await.success().json();
+        assert_eq!(secondary.get("first").await.0, "dGhlcmU=");
+        undo(&agent, &report, &OVERWRITE[1..]).await.success();
+        assert_eq!(secondary.get("first").await.0, "bmV3ZXI=");
+    }
+
+    // A policy that the primary has changed is rolled back only in the secondary.
+    let policies = primary.call("GET", "acl/policies", "").await;
+    let policy = policies.as_array().expect("a list").iter().find(|it| it["Name"] == "backup");
+    let path = format!("acl/policy/{}", policy.and_then(|it| it["ID"].as_str()).expect("an ID"));
+    let mut policy = primary.call("GET", &path, "").await;
+    policy["Description"] = "changed".into();
+    primary.call("PUT", &path, policy.to_string()).await;
+    let is_current =
+        async |consul: &Consul| consul.call("GET", &path, "").await["Description"] == "changed";
+    tests::wait::until_true("the policy is replicated", async || is_current(&secondary).await)
+        .await;
+    let done = restore(&agent, backup, &OVERWRITE).await;
+    done.assert_refused(
+        "a restore",
+        Code::NotEqual,
+        &["acl/policy/backup", "restart this datacenter's leader"],
+    );
+    secondary.restart();
+    tests::wait::until_true("the policy is replicated again", async || {
+        is_current(&secondary).await
+    })
+    .await;
+
+    secondary.call("PUT", "kv/first", "newer").await;
+    // The secondary caches the token, which only the primary can resolve.
+    let token = secondary.file("root", &secondary.root);
+    drop(primary);
+    let flags = [&OVERWRITE[..], &["--consul-token-file", text(&token)]].concat();
+    let done = restore(&agent, backup, &flags).await;
+    done.assert_refused("without the primary", Code::Unavailable, &["restore the primary first"]);
+}
+
+#[tests::second_tier]
+async fn consul_snapshot_is_kept_if_the_auth_methods_cannot_be_read() {
+    let test = "consul_snapshot_is_kept_if_the_auth_methods_cannot_be_read";
+    let Some(consul) = Consul::start(test, false).await else { return };
+    let (port, client, upstream) = (Port::reserve(), http_helpers::client(None), consul.address());
+    let _proxy = http_helpers::serve(&port, move |request| {
+        let (head, body) = request.into_parts();
+        let is_failing = head.uri.path().contains("auth-method");
+        let request = client.request(head.method, format!("{upstream}{}", head.uri)).body(body);
+        async move {
+            let response = request.send().await.ok()?;
+            let status = if is_failing { 500 } else { response.status().as_u16() };
+            let headers = response.headers().clone();
+            let mut answer = http_helpers::complete_response(status, response.bytes().await.ok()?);
+            *answer.headers_mut() = headers;
+            Some(answer)
+        }
+    })
+    .await;
+    let table =
+        format!("[[sources]]\nkind = \"consul\"\naddress = \"http://{}\"\n", port.address());
+    let (_fleet, agent) = enroll_agent(&table).await;
+    let (backup, status) = back_up(&agent).await;
+    assert_eq!(status, "unproved cannot read the ACL data");
+    assert_findings(&agent, &["consul-acls-unreadable"]).await;
+    consul.call("PUT", "kv/first", "newer").await;
+    let done = restore(&agent, backup, &OVERWRITE).await;
+    done.assert_refused("an incomplete backup", Code::Partial, &["cannot read the ACL data"]);
+    let report = done.json();
+    assert!(report["warnings"].to_string().contains("live ACL auth methods"), "{report}");
+    assert_eq!(consul.get("first").await.0, "dGhlcmU=");
 }

@@ -424,8 +424,9 @@ fn tidy_no_banned_macros_in_product_code() {
             if (is_test || shown.contains("/examples/")) && word.starts_with("print") {
                 continue;
             }
-            // The long pod tests are a separate, documented command, but CI still compiles them.
-            if shown.starts_with("tests/pods/") && word.starts_with('#') {
+            // The long tests are a separate, documented command, but CI still compiles them.
+            let is_long = shown.starts_with("tests/pods/") || shown.ends_with("/openbao_proof.rs");
+            if is_long && word.starts_with('#') {
                 continue;
             }
             assert!(!text.contains(word), "{shown} contains {word:?}: {remedy}");

@@ -87,28 +87,35 @@ async fn vault_full_restore_names_the_credentials_that_become_valid_again() {
     assert!(warnings.contains("cannot be listed here"), "{warnings}");
 }
 
-/// Follows "Regaining access" in the runbook, and returns the new root token.
-async fn regain_access(vault: &mut Vault, keys: &[String]) -> String {
+/// Returns the code blocks of "Regaining access" in the runbook: Vault's setting, OpenBao's setting,
+/// and the commands.
+pub(crate) fn regaining_access() -> Vec<String> {
     let page = tests::host::binary::workspace().join("docs/operations/vault-lost.md");
     let page = std::fs::read_to_string(page).expect("a page");
-    let setting = page.split("## Regaining access").nth(1).and_then(|it| it.split("```").nth(1));
-    let setting = setting.and_then(|it| it.strip_prefix("hcl")).expect("a setting");
-    let config = std::fs::read_to_string(vault.path("node-0.hcl")).expect("a config");
-    vault.file("node-0.hcl", &(config + setting));
-    vault.signal(0, Signal::HUP);
-    let run = async |more: &[&str]| {
-        let words = [&["operator", "generate-root", "-format=json"], more].concat();
-        let mut command = vault.command(&words).await;
-        command.env_remove("VAULT_TOKEN");
-        Some(Cli::finish(command).await).filter(|done| done.exit == 0).map(|done| done.json())
+    let section = page.split("## Regaining access").nth(1).expect("a section");
+    let blocks = section.split("```").skip(1).step_by(2).take(3);
+    blocks.map(|block| block.trim_start_matches("hcl").trim().to_owned()).collect()
+}
+
+/// Runs the commands of "Regaining access", and returns the new root token.
+pub(crate) async fn generate_root(vault: &Vault, keys: &[String]) -> String {
+    let commands = regaining_access().remove(2);
+    let run = async |step: usize, values: &[(&str, &Value)]| {
+        let line = commands.lines().nth(step).expect("a command").to_owned();
+        let line =
+            values.iter().fold(line, |line, (name, value)| line.replace(name, &string(value)));
+        let mut command = std::process::Command::new("sh");
+        tests::cli::clear_inherited_env(&mut command);
+        command.args(["-c", &line]).env("ACTIVE", vault.address(vault.leader().await));
+        Cli::finish(command).await.success().json()
     };
-    let begun = until("Vault has reloaded", async || run(&["-init"]).await).await;
-    let mut state = Value::Null;
+    let begin = async || Some(run(0, &[]).await).filter(|begun| begun["otp"].is_string());
+    let (begun, mut state) = (until("the setting is active", begin).await, Value::Null);
     for key in &keys[..3] {
-        state = run(&["-nonce", &string(&begun["nonce"]), key]).await.expect("a valid key");
+        state = run(1, &[("KEY", &json!(key)), ("NONCE", &begun["nonce"])]).await;
     }
-    let decode = ["-decode", &string(&state["encoded_token"]), "-otp", &string(&begun["otp"])];
-    string(&run(&decode).await.expect("a token")["token"])
+    let decoded = run(2, &[("OTP", &begun["otp"]), ("ENCODED", &state["encoded_token"])]).await;
+    string(&decoded["data"]["token"])
 }
 
 #[tests::second_tier]
@@ -136,7 +143,10 @@ async fn vault_revoked_root_token_is_reported_and_the_runbook_regains_access() {
     let written: Value = serde_json::from_slice(&std::fs::read(file).expect("keys")).expect("JSON");
     let keys: Vec<String> =
         serde_json::from_value(written["unseal_keys_hex"].clone()).expect("keys");
-    vault.root = regain_access(&mut vault, &keys).await;
+    let config = std::fs::read_to_string(vault.path("node-0.hcl")).expect("a config");
+    vault.file("node-0.hcl", &(config + &regaining_access()[0]));
+    vault.signal(0, Signal::HUP);
+    vault.root = generate_root(&vault, &keys).await;
     assert_eq!(vault.get("secret/first").await["is"], "there");
     vault.keys_file();
     back_up_complete(&agent).await;

@@ -274,6 +274,10 @@ fn openbao_records() -> Vec<Vec<u8>> {
     let record = synthetic::barrier_record;
     vec![
         record("core/mounts/m", pay.to_string().into_bytes()),
+        record(
+            "core/mounts/s",
+            json!({"path": "sys/", "type": "system", "uuid": "s"}).to_string().into(),
+        ),
         record("core/namespaces/n", blue.to_string().into()),
         record("logical/m/b/config", CAS_REQUIRED.into()),
         record("logical/m/b/metadata/db", [METADATA, CAS_REQUIRED].concat()),
@@ -281,6 +285,11 @@ fn openbao_records() -> Vec<Vec<u8>> {
         record(&version, "\x0a\x09{\"k\":\"v\"}".into()),
         record("namespaces/n/core/mounts/k", synthetic::mount("kv/", "k", "n").to_string().into()),
         record("namespaces/n/logical/k/db", r#"{"k":"v"}"#.into()),
+        record("sys/policy/future", json!({"Raw": POLICY, "MaxUses": 1}).to_string().into()),
+        record(
+            "sys/policy/oncall",
+            json!({"Raw": POLICY, "Expiration": "2999-01-01T01:00:00+01:00"}).to_string().into(),
+        ),
     ]
 }
 
@@ -336,6 +345,15 @@ async fn vault_openbao_restore_keeps_settings_and_explains_namespaces() {
     let expected = json!({"/v1/pay/config": true, "/v1/pay/metadata/db": true});
     assert_eq!(json!(*settings.lock().unwrap()), expected);
 
+    // Vault would ignore the expiration, and no server is known to accept the other field.
+    for (policy, cause) in [
+        ("sys/policies/acl/oncall", "only OpenBao supports its field expiration"),
+        ("sys/policies/acl/future", "unknown field MaxUses"),
+    ] {
+        into(backup, policy).await.assert_refused(policy, Code::Partial, &[cause]);
+        assert_eq!(vault.call("GET", policy, Value::Null).await["data"], Value::Null);
+    }
+
     let missing = into(backup, "blue/kv/db").await;
     let advice = "the namespace blue/ does not exist; run `bao namespace create blue`";
     assert!(missing.exit != 0 && format!("{missing:?}").contains(advice), "{missing:?}");
@@ -344,6 +362,46 @@ async fn vault_openbao_restore_keeps_settings_and_explains_namespaces() {
     records.push(synthetic::barrier_record("core/namespaces/p", locked.to_string()));
     records.extend(synthetic::namespace_seal("namespaces/p/"));
     stub.behavior().snapshot = fixed_snapshot(synthetic::archive(records));
-    let sealed = into(agent.backup().await, "locked/kv/db").await;
+    let backup = agent.backup().await;
+    let partly = into(backup, "*/db").await.success().json();
+    assert!(partly["warnings"].to_string().contains("unseal keys: locked/"), "{partly}");
+    assert_eq!(into(backup, "pay/*").await.success().json()["warnings"], Value::Null);
+    let sealed = into(backup, "locked/kv/db").await;
     sealed.assert_refused("sealed", Code::KeyMissing, &["locked/, because it is sealed"]);
+}
+
+#[tests::second_tier]
+async fn vault_nested_groups_name_missing_members_and_are_undone_at_once() {
+    let name = "vault_nested_groups_name_missing_members_and_are_undone_at_once";
+    let Some((vault, _fleet, agent)) = crate::vault::backup::start_vault(name).await else {
+        return;
+    };
+    let paths = ["identity/entity/name/ana", "identity/group/name/devs", "identity/group/name/eng"];
+    let mut id = Value::Null;
+    for (path, field) in paths.into_iter().zip(["unused", "member_entity_ids", "member_group_ids"])
+    {
+        id = vault.call("POST", path, json!({field: [id]})).await["data"]["id"].take();
+    }
+    let backup = back_up_complete(&agent).await;
+    let delete = async |path| vault.call("DELETE", path, Value::Null).await;
+    delete(paths[0]).await;
+    delete(paths[1]).await;
+    let flags = ["--to-vault", "--on-conflict", "overwrite", "--include", "identity/group/name/*"];
+    restore(&agent, backup, &flags).await.assert_refused("a group", Code::NotEqual, &[paths[0]]);
+    delete(paths[1]).await;
+    let report = restore(&agent, backup, &[&flags[..], &["--include", paths[0]]].concat()).await;
+    crate::vault::backup::undo(&agent, &report.success().json(), &[]).await.success();
+    assert_eq!(vault.call("GET", paths[1], Value::Null).await["data"], Value::Null);
+
+    // Another group has taken the name of the entity's group.
+    vault.call("POST", paths[1], json!({"policies": ["admin"]})).await;
+    let report = restore(&agent, backup, &["--to-vault", "--include", paths[0]]).await.success();
+    assert!(report.stdout.contains("only if they are restored too: devs"), "{report:?}");
+    assert_eq!(vault.call("GET", paths[0], Value::Null).await["data"]["group_ids"], json!([]));
+    delete(paths[1]).await;
+    let report = restore(&agent, backup, &["--to-vault", "--include", paths[1]]).await.success();
+    assert!(
+        report.stdout.contains("rejoins these groups, and gains their policies: eng"),
+        "{report:?}"
+    );
 }

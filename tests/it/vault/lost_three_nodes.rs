@@ -32,7 +32,7 @@ const CASES: [&str; 7] = [
 ];
 
 /// Starts a load balancer that sends each request to the next node, and returns its address.
-async fn round_robin(port: &Port, vault: &Vault) -> (String, AbortOnDropHandle<()>) {
+pub(crate) async fn round_robin(port: &Port, vault: &Vault) -> (String, AbortOnDropHandle<()>) {
     let (nodes, client, turn) =
         (vault.addresses(), http_helpers::client(None), AtomicUsize::new(0));
     let server = http_helpers::serve(port, move |request| {

@@ -9,6 +9,8 @@ mod items;
 mod kubevault;
 mod lost;
 mod lost_three_nodes;
+mod openbao;
+mod openbao_proof;
 mod preview;
 mod seal;
 mod secrets;

@@ -178,3 +178,19 @@ async fn vault_state_restore_needs_flag_only_for_other_vault() {
         left.into_iter().all(|file| file.path().extension().is_some_and(|end| end == "strongroom"))
     );
 }
+
+#[tests::second_tier]
+async fn vault_full_restore_checks_its_mounts_despite_a_rate_limit() {
+    let test = "vault_full_restore_checks_its_mounts_despite_a_rate_limit";
+    let Some((vault, _fleet, agent)) = crate::vault::backup::start_vault(test).await else {
+        return;
+    };
+    for number in 0..60 {
+        let policy = json!({"policy": "path \"a\" { capabilities = [\"read\"] }"});
+        vault.call("POST", &format!("sys/policies/acl/p{number}"), policy).await;
+    }
+    vault.call("POST", "sys/quotas/rate-limit/all", json!({"rate": 30})).await;
+    let backup = back_up_complete(&agent).await;
+    let report = restore(&agent, backup, &["--to-vault"]).await.success().json();
+    assert_eq!(report["report"]["working_mounts"], json!(["legacy/", "secret/"]), "{report}");
+}

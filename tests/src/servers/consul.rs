@@ -17,7 +17,7 @@ pub const GOSSIP_KEY: &str = "ZXhhbXBsZSBnb3NzaXAga2V5IG9mIHRoZSB0ZXN0cyE=";
 
 /// A running Consul server.
 pub struct Consul {
-    _process: Process,
+    process: Option<Process>,
     ports: [Port; 3],
     directory: TempDir,
     program: PathBuf,
@@ -43,6 +43,37 @@ impl Consul {
         let program = peers::server("consul", VERSION)
             .inspect_err(|reason| crate::skip::skip(test, reason))
             .ok()?;
+        let mut consul = Self::launch(program, is_guarded, adjust);
+        if is_guarded {
+            let made = consul.call("PUT", "acl/bootstrap", "").await;
+            made["SecretID"].as_str().expect("a token").clone_into(&mut consul.root);
+        }
+        consul.call("PUT", "kv/first", "there").await;
+        Some(consul)
+    }
+
+    /// Starts a secondary datacenter without token replication. `wan` has the WAN gossip ports of this
+    /// server and of the new one.
+    pub async fn start_secondary(&self, wan: &[Port; 2]) -> Self {
+        let mut consul = Self::launch(self.program.clone(), true, |config| {
+            config["datacenter"] = "dc2".into();
+            config["ports"]["serf_wan"] = wan[1].number().into();
+            config["retry_join_wan"] = json!([wan[0].address()]);
+            config["connect"] = json!({"enabled": true});
+            config["retry_interval_wan"] = "1s".into();
+            config["acl"]["tokens"] = json!({"replication": self.root, "agent": self.root});
+        });
+        consul.root.clone_from(&self.root);
+        until("the policies are replicated", async || {
+            let policies = consul.call("GET", "acl/policies", "").await;
+            policies.as_array().is_some_and(|all| !all.is_empty()).then_some(())
+        })
+        .await;
+        consul.call("PUT", "kv/first", "there").await;
+        consul
+    }
+
+    fn launch(program: PathBuf, is_guarded: bool, adjust: impl FnOnce(&mut Value)) -> Self {
         let (directory, ports) = (
             tempfile::tempdir().expect("a directory can be made"),
             [(); 3].map(|()| Port::reserve()),
@@ -61,19 +92,17 @@ impl Consul {
         adjust(&mut config);
         let file = directory.path().join("consul.json");
         std::fs::write(&file, config.to_string()).expect("a file can be made");
-        let mut command = peers::tied_to_stdin(&program);
-        let process = Process::start(
-            "consul",
-            command.args(["agent", "-config-file"]).arg(file),
-            &directory.path().join("log"),
-        );
-        let mut consul = Self { _process: process, ports, directory, program, root: String::new() };
-        if is_guarded {
-            let made = consul.call("PUT", "acl/bootstrap", "").await;
-            made["SecretID"].as_str().expect("a token").clone_into(&mut consul.root);
-        }
-        consul.call("PUT", "kv/first", "there").await;
-        Some(consul)
+        let mut consul = Self { process: None, ports, directory, program, root: String::new() };
+        consul.restart();
+        consul
+    }
+
+    /// Kills the server if it is running, and starts it with its existing data.
+    pub fn restart(&mut self) {
+        self.process.take().into_iter().for_each(Process::kill);
+        let (mut command, directory) = (peers::tied_to_stdin(&self.program), self.directory.path());
+        command.args(["agent", "-config-file"]).arg(directory.join("consul.json"));
+        self.process = Some(Process::start("consul", &mut command, &directory.join("log")));
     }
 
     /// Returns the HTTP address as `host:port`.

@@ -83,7 +83,7 @@ fn require_shell_namespace(include: &[String]) -> Result<()> {
     );
     Err(Error::usage(message).with_remedy(format!(
         "paths in a backup start at the root namespace. To restore items of {namespace}/, start each \
-         --include with {namespace}/. To restore anything else, unset the variable"
+         --include with {namespace}/, as in {namespace}/secret/**. To restore anything else, unset the variable"
     )))
 }
 

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use backon::ConstantBuilder;
 use http::Method;
 use proto_types::Code;
 use proto_types::env::{Random, SystemRandom};
@@ -26,6 +27,9 @@ use super::cluster::VaultKubernetesAccess;
 
 pub(super) const SNAPSHOT: &str = "sys/storage/raft/snapshot";
 pub(super) const FORCE: &str = "sys/storage/raft/snapshot-force";
+/// Retry policy for a request that only supplements a snapshot or a plan.
+pub(super) const BRIEF_RETRY: ConstantBuilder =
+    ConstantBuilder::new().with_delay(Duration::from_millis(500)).with_max_times(2);
 /// Number of connections to try when several nodes may be behind one address.
 const CONNECTION_ATTEMPTS_MAX: usize = 16;
 /// Number of `sys/leader` requests per connection, for load balancers that pick a node for each
@@ -246,6 +250,32 @@ impl VaultEndpoints {
         .await
     }
 
+    /// Returns the active node at an address that leads only to it: the current one, or one that it
+    /// advertises. Returns `None` if every address also leads to other nodes, or is unreachable.
+    pub(super) async fn exclusive(&self, active: &ActiveVaultNode) -> Option<ActiveVaultNode> {
+        let endpoint = &active.server.endpoint;
+        let advertised = self.addresses_of(&active.leader_status, endpoint);
+        'addresses: for address in [&endpoint.address].into_iter().chain(&advertised) {
+            let Ok(node) = self.connect(&endpoint.at(address)).await else { continue };
+            for _ in 0..CONNECTION_ATTEMPTS_MAX {
+                let request = node.server.request(Method::GET, "sys/leader", None);
+                let answer = request.short_timeout().closing_connection().send().await;
+                let status: VaultLeaderStatus = answer.and_then(|it| it.json()).unwrap_or_default();
+                if !status.is_self || status.active_time != active.leader_status.active_time {
+                    continue 'addresses;
+                }
+            }
+            let (cluster_id, leader_status) =
+                (active.cluster_id.clone(), active.leader_status.clone());
+            return Some(ActiveVaultNode {
+                server: node.server.for_active_node(),
+                cluster_id,
+                leader_status,
+            });
+        }
+        None
+    }
+
     async fn ask_leader(
         &self,
         endpoint: &ServerEndpoint,
@@ -300,6 +330,11 @@ async fn leader_status_of(server: &ServerClient) -> Result<VaultLeaderStatus, Se
 }
 
 impl ActiveVaultNode {
+    /// Returns the start of the node's leadership.
+    pub(super) fn active_time(&self) -> &str {
+        &self.leader_status.active_time
+    }
+
     /// Returns whether the node has been the leader without interruption since it was found. Fails
     /// if no response shows either result.
     pub(super) async fn is_still_leader(&self) -> Result<bool, ServerError> {

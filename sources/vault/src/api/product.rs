@@ -1,7 +1,10 @@
-//! Tells Vault from OpenBao, whose version numbers overlap.
+//! Distinguishes Vault from OpenBao, whose version numbers overlap.
 
+use backon::Retryable;
 use serde_json::Value;
 use source_http::ServerClient;
+
+use super::BRIEF_RETRY;
 
 /// The product that a server runs.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -11,9 +14,11 @@ pub(crate) struct ServerProduct {
 }
 
 impl ServerProduct {
-    /// Asks a server, which may be sealed or uninitialized. Returns `None` if it does not tell.
+    /// Asks a server, which may be sealed or uninitialized. Returns `None` if it reports no version.
     pub(crate) async fn of(server: &ServerClient) -> Option<Self> {
-        Self::from_health(&server.probe("sys/health").await.ok()?.body().ok()?)
+        let ask =
+            || async { Self::from_health(&server.probe("sys/health").await.ok()?.body().ok()?) };
+        (|| async { ask().await.ok_or(()) }).retry(BRIEF_RETRY).await.ok()
     }
 
     /// OpenBao starts at version 2, and every Vault of that version reports `enterprise`.

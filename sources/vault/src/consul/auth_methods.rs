@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use backon::Retryable;
 use backup::source::{IssueDetails, SourceIssue};
 use http::Method;
 use proto_types::Sha256;
@@ -18,9 +19,9 @@ pub(super) const FILE: &str = "auth-methods.json";
 pub(super) const FOLDER: &str = "acl/auth-method/";
 
 pub(crate) const UNREADABLE: SourceIssue = SourceIssue::of_source(&IssueDetails::of_source(
-    &super::finding_kinds::AUTH_METHODS_UNREADABLE,
-    "the snapshot is intact, but the agent cannot read the ACL auth methods, which it may omit",
-    Some("cannot read the ACL auth methods"),
+    &super::finding_kinds::ACLS_UNREADABLE,
+    "the snapshot is intact, but the agent cannot read the ACL data that it may omit",
+    Some("cannot read the ACL data"),
 ));
 
 /// The auth methods by name, as the API returns them.
@@ -39,6 +40,10 @@ impl AuthMethods {
         server: &ServerClient,
         token: Option<&Token>,
     ) -> Result<Self, ServerError> {
+        (|| Self::fetch_once(server, token)).retry(crate::api::BRIEF_RETRY).await
+    }
+
+    async fn fetch_once(server: &ServerClient, token: Option<&Token>) -> Result<Self, ServerError> {
         let (answer, mut methods) = (server.get("acl/auth-methods", token).await?, BTreeMap::new());
         // ACLs are disabled, this version has no auth methods, or this is a secondary datacenter
         // without token replication, which cannot have any.

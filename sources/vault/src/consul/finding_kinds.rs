@@ -5,11 +5,12 @@ proto_types::finding_kinds! {
     /// Rebuilt servers need these keys to communicate with the remaining Consul agents, so the
     /// backup is incomplete.
     GOSSIP_KEY = "source-consul-gossip-key", Warning, ByItself,
-        "add keyring = \"read\" to the token's ACL policy. The agent's log shows Consul's \
-         response";
-    /// The agent cannot read Consul's ACL auth methods through the API. The snapshot is stored, but
-    /// some Consul versions leave auth methods out of it, so the backup is incomplete.
-    AUTH_METHODS_UNREADABLE = "source-consul-auth-methods-unreadable", Warning, ByItself,
+        "add keyring = \"read\" to the token's ACL policy. In a secondary datacenter, also check that \
+         the primary is reachable. The agent's log shows Consul's response";
+    /// The agent cannot read ACL data that Consul's snapshot may omit. That is the auth methods or, in a
+    /// secondary datacenter, the identity of the ACL system. The snapshot is stored, but the backup is
+    /// incomplete.
+    ACLS_UNREADABLE = "source-consul-acls-unreadable", Warning, ByItself,
         "fix the cause that the agent's log shows. In a secondary datacenter, check that its \
          servers can reach the primary";
     /// This Consul version leaves ACL auth methods out of its snapshots. The backup has them in a

@@ -6,6 +6,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use backon::Retryable;
 use http::{HeaderMap, Method};
 use source_http::{
     ServerClient, ServerEndpoint, ServerError, SnapshotAttemptError, Token, blocking,
@@ -68,7 +69,10 @@ pub(crate) async fn take_consistent(
 pub(super) async fn acl_created(server: &ServerClient) -> Result<Option<i128>, ServerError> {
     let anonymous = Token::new(ANONYMOUS_TOKEN.to_owned());
     let answer = server.get("acl/token/self", Some(&anonymous)).await?;
-    let token: serde_json::Value = answer.json().unwrap_or_default();
+    let token: serde_json::Value = match answer.status.is_server_error() {
+        true => answer.json()?,
+        false => answer.json().unwrap_or_default(),
+    };
     let time = token["CreateTime"].as_str().and_then(|time| time.parse::<jiff::Timestamp>().ok());
     Ok(time.map(jiff::Timestamp::as_nanosecond))
 }
@@ -77,9 +81,12 @@ pub(super) async fn acl_created(server: &ServerClient) -> Result<Option<i128>, S
 pub(super) async fn missing_acl_identity(
     server: &ServerClient,
     catalog: &ConsulCatalog,
-) -> Option<i64> {
-    catalog.acl_created.is_none().then_some(())?;
-    acl_created(server).await.ok()??.try_into().ok()
+) -> Result<Option<i64>, ServerError> {
+    if catalog.acl_created.is_some() {
+        return Ok(None);
+    }
+    let time = (|| acl_created(server)).retry(crate::api::BRIEF_RETRY).await?;
+    Ok(time.and_then(|time| time.try_into().ok()))
 }
 
 /// Returns the reason why the headers do not show that the leader served the snapshot with this

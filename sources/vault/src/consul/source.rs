@@ -51,14 +51,15 @@ pub(super) async fn take(
     let gossip = gossip_keys(&server, token.as_ref()).await;
     let (read, index) = (snapshot.clone(), snapshot.archive.meta.index);
     let catalog = blocking(move || read.consul_catalog()).await?;
-    let acl_created = snapshot::missing_acl_identity(&server, &catalog).await;
+    let identity = snapshot::missing_acl_identity(&server, &catalog).await;
+    let acl_created = identity.as_ref().ok().copied().flatten();
     let origin = SnapshotOrigin { consul: endpoints, acl_created, ..SnapshotOrigin::default() };
     let mut taken =
         items(name, origin, snapshot, gossip.as_ref().cloned().unwrap_or_default()).await?;
-    let methods = methods.unwrap_or_else(|error| {
+    if let Some(error) = methods.as_ref().err().or(identity.as_ref().err()) {
         taken.add_issue(auth_methods::UNREADABLE, error);
-        AuthMethods::default()
-    });
+    }
+    let methods = methods.unwrap_or_default();
     methods.add_to(&mut taken);
     if methods.is_omitted_from(&catalog, index) {
         taken.add_issue(OMITS_AUTH_METHODS, "the snapshot lacks an auth method that the API lists");

@@ -16,6 +16,7 @@ use vault_format::vault::{
 
 use super::kv::{self, KvClient, MODIFIED};
 use crate::api::closed_namespace;
+use crate::name_list::list;
 
 /// For each kind of group member: its field in a backup, and in Vault's API.
 const MEMBERS: [(ConfigItemKind, &str, &str); 2] = [
@@ -159,13 +160,44 @@ impl ConfigItemClient<'_> {
             }
             live.fields.insert(field.to_owned(), json!(names));
         }
+        let groups =
+            self.former_groups().await?.into_iter().filter(|(_, group)| self.is_same_group(group));
+        let left = groups
+            .filter(|(_, group)| !strings(&group[self.member_field()]).any(|id| id == live.id));
+        live.left_groups = left.map(|(name, _)| name.clone()).collect();
+        Ok(live)
+    }
+
+    /// Returns the live groups that have the name of a group to which the item belonged.
+    async fn former_groups(&self) -> Result<Vec<(&String, Value)>, ServerError> {
+        let mut groups = Vec::new();
         for name in &self.item.member_of {
             let group = self.identity(ConfigItemKind::Group, "name", name).await?;
-            if group.is_some_and(|of| !strings(&of[self.member_field()]).any(|id| id == live.id)) {
-                live.left_groups.push(name.clone());
-            }
+            groups.extend(group.map(|group| (name, group)));
         }
-        Ok(live)
+        Ok(groups)
+    }
+
+    /// Returns whether a live group is the backed-up one, rather than another with its name.
+    fn is_same_group(&self, group: &Value) -> bool {
+        self.item.group_ids.is_empty() || self.item.group_ids.contains(&text(&group["id"]))
+    }
+
+    /// Describes the effects of recreating the item, including those on groups.
+    async fn recreation_effects(&self) -> Result<String, ServerError> {
+        let groups = self.former_groups().await?;
+        let names = |is_same| {
+            list(groups.iter().filter(|it| self.is_same_group(&it.1) == is_same).map(|it| it.0))
+        };
+        let effects = [
+            names(true)
+                .map(|all| format!("it rejoins these groups, and gains their policies: {all}")),
+            names(false).map(|all| {
+                format!("it joins these recreated groups only if they are restored too: {all}")
+            }),
+            Some(recreation_caveat(self.item).to_owned()).filter(|caveat| !caveat.is_empty()),
+        ];
+        Ok(Vec::from_iter(effects.into_iter().flatten()).join("; "))
     }
 
     /// Returns the field in which a group lists members of this item's kind.
@@ -296,6 +328,18 @@ fn differences(item: &ConfigItem, live: &LiveConfigItem) -> Vec<String> {
     config_changes(&live.fields, &item.fields).into_iter().chain(groups).collect()
 }
 
+/// Lists the paths of the backed-up members that a live group lacks, if any.
+fn missing_members(item: &ConfigItem, live: &LiveConfigItem) -> Option<String> {
+    list(MEMBERS.into_iter().flat_map(|(kind, field, _)| {
+        let has = move |name: &&str| {
+            live.fields.get(field).into_iter().flat_map(strings).any(|it| it == *name)
+        };
+        let missing =
+            item.fields.get(field).into_iter().flat_map(strings).filter(move |name| !has(name));
+        missing.map(move |name| format!("{}{}/name/{name}", item.mount, kind.as_str()))
+    }))
+}
+
 /// Describes the data that a recreated item loses, because Vault's API cannot write it.
 fn recreation_caveat(item: &ConfigItem) -> &'static str {
     match item.kind {
@@ -310,7 +354,7 @@ impl PlannedConfigItem {
         vault: &KvClient,
         (path, item): (String, ConfigItem),
         policy: ConflictPolicy,
-        now: u64,
+        (now, is_exact): (u64, bool),
     ) -> Result<Self, ServerError> {
         let line =
             |action, reason: &str| ServerPlanEntry::new(&path, item.kind.as_str(), action, reason);
@@ -320,15 +364,24 @@ impl PlannedConfigItem {
                 left_out: Some(OmissionReason::Unnamed),
                 ..line(RestoreAction::Skip, reason)
             };
+            // An item that a broader pattern matches is left out, and one that was named is refused.
+            let unrestorable = |reason, is_wanted: bool| match is_wanted {
+                true => line(RestoreAction::Refused, reason).because(FailureReason::Unrestorable),
+                false => left_out(reason),
+            };
             if item.is_built_in {
-                return Ok((left_out("the server maintains this built-in policy"), None));
+                return Ok((
+                    unrestorable("the server maintains this built-in policy", is_exact),
+                    None,
+                ));
             }
             let live = client.read().await?;
             if item.expires().is_some_and(|time| time <= now) {
-                let reason = "this version of the policy has expired";
-                let refused =
-                    line(RestoreAction::Refused, reason).because(FailureReason::Unrestorable);
-                return Ok((if live.is_some() { refused } else { left_out(reason) }, live));
+                let is_wanted = is_exact || live.is_some() && policy != ConflictPolicy::Skip;
+                return Ok((
+                    unrestorable("this version of the policy has expired", is_wanted),
+                    live,
+                ));
             }
             let changes = live.as_ref().map(|live| differences(&item, live));
             if changes.as_ref().is_some_and(Vec::is_empty) {
@@ -341,7 +394,7 @@ impl PlannedConfigItem {
                 }
                 (_, Some(changes)) => ServerPlanEntry { changes, ..line(action, "differs") },
                 (_, None) => {
-                    let reason = format!("missing; {}", recreation_caveat(&item));
+                    let reason = format!("missing; {}", client.recreation_effects().await?);
                     line(RestoreAction::Create, reason.trim_end_matches("; "))
                 }
             };
@@ -376,7 +429,14 @@ impl PlannedConfigItem {
 
     /// Deletes the item, unless it has changed since planning.
     pub(super) async fn delete(&self, vault: &KvClient) -> Result<(), String> {
-        if self.client(vault).read().await.map_err(|error| error.to_string())? != self.live {
+        // Undoing the other items of the same restore changes memberships.
+        let own = |live: &LiveConfigItem| {
+            let mut fields = live.fields.clone();
+            fields.retain(|name, _| !name.starts_with("member_"));
+            (live.id.clone(), fields)
+        };
+        let now = self.client(vault).read().await.map_err(|error| error.to_string())?;
+        if now.as_ref().map(own) != self.live.as_ref().map(own) {
             return Err(MODIFIED.to_owned());
         }
         vault.delete_path(&self.line.path).await.map_err(|error| error.to_string())
@@ -394,14 +454,25 @@ impl PlannedConfigItem {
         let report = match self.client(vault).read().await {
             Err(error) => return (line.report_with(ItemOutcome::NotCompared, error), false),
             Ok(None) => line.report_with(ItemOutcome::NotEqual, "missing after the restore"),
+            Ok(Some(live)) if let Some(missing) = missing_members(item, &live) => {
+                let step = format!(
+                    "add its missing members to the selection, if they should exist: {missing}"
+                );
+                line.report_with(
+                    ItemOutcome::NotEqual,
+                    format!("these members do not exist: {missing}"),
+                )
+                .because(FailureReason::MissingDependency.with_step(step))
+            }
             Ok(Some(live)) => match differences(item, &live).join("; ") {
                 changes if !changes.is_empty() => line.report_with(
                     ItemOutcome::NotEqual,
                     format!("Vault (-) differs from the backup (+): {changes}"),
                 ),
-                _ if line.action == RestoreAction::Create => {
-                    line.report_with(ItemOutcome::Created, recreation_caveat(item))
-                }
+                _ if line.action == RestoreAction::Create => line.report_with(
+                    ItemOutcome::Created,
+                    line.reason.split_once("; ").unwrap_or_default().1,
+                ),
                 _ => line.as_planned(),
             },
         };

@@ -21,7 +21,6 @@ use backup::opened::OpenedBackup;
 use backup::restore::{
     ConflictPolicy, RestoreOptions, RestoreStep, RestoreTarget, TargetFit, TargetRestore,
 };
-use backup::text::escape::plain;
 use bundle::Item;
 use proto_types::Code;
 use source_http::{BackedUpSource, SnapshotOrigin, TlsFiles, refusal};
@@ -29,6 +28,7 @@ use source_kubernetes::KubeConnection;
 use vault_format::vault::UnsealKeySet;
 use zeroize::Zeroizing;
 
+use super::name_list::list;
 use super::{BindingName, KIND};
 
 /// Options for restoring into Vault. Unset options default to the values in the backup.
@@ -54,17 +54,6 @@ pub struct VaultTarget {
     pub may_be_another: bool,
     /// Whether a full restore may delete the pod of a stuck KubeVault node.
     pub may_restart_pods: bool,
-}
-
-/// Lists the first names and counts the others. Returns `None` if there are none.
-fn list<S: AsRef<str>>(names: impl IntoIterator<Item = S>) -> Option<String> {
-    let mut names = names.into_iter();
-    let first: Vec<String> = names.by_ref().take(20).map(|name| plain(name.as_ref())).collect();
-    match names.count() {
-        _ if first.is_empty() => None,
-        0 => Some(first.join(", ")),
-        more => Some(format!("{} and {more} more", first.join(", "))),
-    }
 }
 
 fn is_vault_origin(origin: &SnapshotOrigin) -> bool {

@@ -11,6 +11,7 @@ use source_http::{
 };
 use vault_format::vault::{DamagedEntry, DecryptedVault, VaultOutline};
 
+use super::super::api::product::ServerProduct;
 use super::super::api::{
     FORCE, SNAPSHOT, VaultNode, has_capabilities, parse_vault_duration, snapshot,
 };
@@ -43,10 +44,9 @@ impl InspectedSnapshot {
         .await
     }
 
-    /// Returns the Raft addresses of the cluster's members.
-    pub(super) fn members(&self) -> Vec<String> {
-        let servers = self.outline.snapshot().archive.meta.servers();
-        servers.iter().map(|server| server.address.clone()).collect()
+    /// Returns the number of Raft members.
+    pub(super) fn members(&self) -> usize {
+        self.outline.snapshot().archive.meta.servers().len()
     }
 
     /// Returns the entries that are known to be damaged.
@@ -74,7 +74,11 @@ pub(super) async fn snapshot(
     token: &Token,
 ) -> Result<(VaultOutline, ServerClient), SnapshotAttemptError> {
     let take = async |stall| {
-        let (active, directory) = (connection.nodes.active().await?, std::env::temp_dir());
+        let (mut active, directory) = (connection.nodes.active().await?, std::env::temp_dir());
+        // An OpenBao standby answers the request itself, and fails just after a restore.
+        if ServerProduct::of(&active.server).await.is_some_and(|it| it.is_openbao) {
+            active = connection.nodes.exclusive(&active).await.unwrap_or(active);
+        }
         let snapshot = snapshot::take_verified(&active, token, &directory, stall, false).await?;
         Ok((snapshot.vault(None)?, active.server))
     };
@@ -219,6 +223,13 @@ fn safety_snapshot_error(error: SnapshotAttemptError, node: &VaultNode) -> Resto
         let step = "check the Vault log, and that Vault can reach the transit server or KMS in \
              its `seal` stanza with valid credentials";
         return resumable(error.code(), message(&cause), step);
+    }
+    if error.code() == Code::Unavailable {
+        return resumable(
+            error.code(),
+            message(&error),
+            "check the Vault log, and that Vault has a leader",
+        );
     }
     match RestoreError::from(error) {
         RestoreError::Target { code, remedy, source } => {

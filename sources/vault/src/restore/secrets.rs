@@ -305,8 +305,10 @@ pub(super) async fn plan<'p>(
         }
     }
     let now = source.backup.env().clock.now().as_millis() / 1000;
-    let config_items =
-        stream::iter(items).map(|item| PlannedConfigItem::plan(&kv, item, policy, now));
+    let config_items = stream::iter(items).map(|item| {
+        let is_exact = source.request.choice.include.globs().contains(&item.0);
+        PlannedConfigItem::plan(&kv, item, policy, (now, is_exact))
+    });
     let config_items: Vec<_> = config_items.buffered(CALLS_AT_ONCE).try_collect().await?;
     lines.extend(chosen.damaged.into_iter().map(|line| (line, None)));
     if secrets.is_empty() && lines.is_empty() && config_items.is_empty() {

@@ -31,6 +31,8 @@ path "sys/storage/raft/snapshot-force" { capabilities = ["read"] }"#;
 pub struct VaultClusterOptions {
     /// The Vault version, or `None` for the newest.
     pub version: Option<&'static str>,
+    /// Whether to run the `bao` in `PATH` instead of Vault.
+    pub is_openbao: bool,
     /// Number of nodes. At least one is started.
     pub nodes: usize,
     /// Whether to use TLS, with a certificate for `vault.test` and 127.0.0.1.
@@ -65,13 +67,20 @@ pub struct Vault {
     pub recovery_keys: Vec<String>,
     /// The root token.
     pub root: String,
+    /// Additional settings of the listener, for the nodes that start from now on.
+    pub listener_settings: String,
 }
 
 impl Vault {
     /// Starts the nodes without initializing them. Reports the test as skipped and returns `None`
     /// if Vault is unavailable.
     pub async fn empty(test: &str, plan: VaultClusterOptions) -> Option<Self> {
-        let program = peers::server("vault", plan.version.unwrap_or(VERSIONS[0]));
+        let program = match plan.is_openbao {
+            true => crate::skip::programs(&["bao"])
+                .map(|()| "bao".into())
+                .map_err(|_| "bao is not in PATH".to_owned()),
+            false => peers::server("vault", plan.version.unwrap_or(VERSIONS[0])),
+        };
         let program = program.inspect_err(|reason| crate::skip::skip(test, reason)).ok()?;
         let (directory, tap) =
             (tempfile::tempdir().expect("a directory can be made"), VaultInterceptor::default());
@@ -85,8 +94,18 @@ impl Vault {
         }
         let (client, keys, root) = (http_helpers::client(ca.as_deref()), Vec::new(), String::new());
         let recovery_keys = Vec::new();
-        let mut vault =
-            Self { nodes, directory, program, plan, client, tap, keys, recovery_keys, root };
+        let mut vault = Self {
+            nodes,
+            directory,
+            program,
+            plan,
+            client,
+            tap,
+            keys,
+            recovery_keys,
+            root,
+            listener_settings: String::new(),
+        };
         for node in 0..vault.nodes.len() {
             vault.start_node(node).await;
         }
@@ -168,11 +187,12 @@ impl Vault {
         };
         let config = format!(
             "disable_mlock = true\napi_addr = {:?}\ncluster_addr = \"https://{cluster}\"\n{}\n{}\n\
-             listener \"tcp\" {{\naddress = \"{}\"\ncluster_address = \"{cluster}\"\n{tls}\n}}\n",
+             listener \"tcp\" {{\naddress = \"{}\"\ncluster_address = \"{cluster}\"\n{tls}\n{}\n}}\n",
             self.address(node),
             self.plan.storage.as_ref().unwrap_or(&raft),
             self.plan.more,
             own.address(),
+            self.listener_settings,
             cluster = cluster.address(),
         );
         let file = self.file(&format!("node-{node}.hcl"), &config);
@@ -371,6 +391,13 @@ impl Vault {
             std::fs::remove_dir_all(self.path(&format!("node-{node}"))).expect("it has storage");
             self.start_node(node).await;
         }
+    }
+
+    /// Kills a node, starts it again and unseals it.
+    pub async fn restart(&mut self, node: usize) {
+        self.kill(node);
+        self.start_node(node).await;
+        self.unseal(node).await;
     }
 
     /// Kills a node with SIGKILL.

@@ -103,8 +103,10 @@ impl VaultInterceptor {
         }
         let mut request =
             client.request(head.method.clone(), format!("http://{node}{}", head.uri)).body(body);
-        if let Some(token) = head.headers.get("x-vault-token") {
-            request = request.header("x-vault-token", token);
+        for name in ["x-vault-token", "x-vault-no-request-forwarding"] {
+            if let Some(value) = head.headers.get(name) {
+                request = request.header(name, value);
+            }
         }
         let from = request.send().await.ok()?;
         let (mut answer, to) = http_helpers::streaming_response(from.status().as_u16());

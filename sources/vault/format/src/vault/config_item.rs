@@ -62,6 +62,9 @@ pub struct ConfigItem {
     pub fields: ConfigFields,
     /// Names of the internal groups that have this entity or group as a direct member.
     pub member_of: BTreeSet<String>,
+    /// IDs of those groups. Older safety files have none.
+    #[serde(default)]
+    pub group_ids: BTreeSet<String>,
     /// The reason that the item cannot be restored individually.
     pub unsupported: Option<String>,
     /// Whether this is an immutable policy, which the server rewrites when it starts.
@@ -79,6 +82,7 @@ impl ConfigItem {
             id: String::new(),
             fields,
             member_of: BTreeSet::new(),
+            group_ids: BTreeSet::new(),
             unsupported: None,
             is_built_in: false,
         }

@@ -81,8 +81,10 @@ impl DamagedEntry {
         Some(match fatal.all(Self::is_unseal_key_copy) {
             true => {
                 "the server that wrote this snapshot has the same damage, and stays sealed after its \
-                 next restart or leader change. If it still runs, repair it now: rotate the root's \
-                 unseal keys with `bao operator rotate-keys`, and take a new backup. Otherwise, \
+                 next restart or leader change. If it still runs, repair it now by rotating the \
+                 root's unseal keys: run `bao operator rotate-keys -init -key-shares=N -key-threshold=T` \
+                 with the numbers in `bao status`, and then `bao operator rotate-keys` once per key. \
+                 Save the new keys, and take a new backup. Otherwise, \
                  restore the full state from an earlier backup, and then this backup's secrets with \
                  --include '**' --on-conflict overwrite"
             }

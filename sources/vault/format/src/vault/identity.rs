@@ -172,25 +172,27 @@ impl IdentityStore {
                 custom_metadata: alias.custom_metadata.clone(),
             })
         };
-        let mut member_of: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
+        let mut member_of: BTreeMap<&str, BTreeMap<String, String>> = BTreeMap::new();
         let mut subgroups: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
         for (id, group) in &self.groups {
             for entity in group.entities.iter().filter(|_| group.kind != "external") {
-                member_of.entry(entity).or_default().insert(group.name.clone());
+                member_of.entry(entity).or_default().insert(id.clone(), group.name.clone());
             }
             for (parent_id, parent) in
                 group.parents.iter().filter_map(|of| self.groups.get_key_value(of))
             {
-                member_of.entry(id).or_default().insert(parent.name.clone());
+                member_of.entry(id).or_default().insert(parent_id.clone(), parent.name.clone());
                 subgroups.entry(parent_id).or_default().insert(&group.name);
             }
         }
         let mut add =
             |kind: ConfigItemKind, id: &str, name: &str, fields, unsupported: Option<&str>| {
                 let fields = serde_json::from_value(fields).unwrap_or_default();
+                let (group_ids, member_of) = member_of.remove(id).into_iter().flatten().unzip();
                 let mut item = ConfigItem {
                     id: id.to_owned(),
-                    member_of: member_of.remove(id).unwrap_or_default(),
+                    member_of,
+                    group_ids,
                     unsupported: unsupported
                         .or(self.unknown.contains(id).then_some(UNKNOWN_FIELD))
                         .map(str::to_owned),

@@ -97,7 +97,7 @@ impl ConsulTarget {
             .and_then(|catalog| catalog.acl_created)
             .or(source.origin.acl_created.map(i128::from));
         let has_backed_up_acls =
-            backed_up.is_some() && snapshot::acl_created(&server).await? == backed_up;
+            backed_up.is_some() && snapshot::acl_created(&server).await.ok() == Some(backed_up);
         // A safety file has the tokens that its restore used with the server at its address.
         let is_undo = source.backup.is_safety_file()
             && source.origin.consul.iter().any(|it| it.address == server.address());

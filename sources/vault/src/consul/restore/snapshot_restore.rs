@@ -6,14 +6,15 @@
 use std::collections::BTreeMap;
 
 use backup::restore::{
-    ExtraItem, ItemDifference, ItemOutcome, PlannedItemView, RestoreAction, RestoreError,
-    RestoreRun, RestoreStep, ReviewedState, SafetyCopy, SafetyFile, TargetReport, TargetRestore,
+    ExtraItem, FailureReason, ItemDifference, ItemOutcome, PlannedItemView, RestoreAction,
+    RestoreError, RestoreRun, RestoreStep, ReviewedState, SafetyCopy, SafetyFile, TargetReport,
+    TargetRestore,
 };
 use http::Method;
 use proto_types::Code;
 use source_http::{
     BackedUpSource, ServerError, ServerPlanEntry, SnapshotAttemptError, SnapshotOrigin,
-    SnapshotRetryPolicy, Token, blocking, unusable_snapshot,
+    SnapshotRetryPolicy, Token, blocking, refusal, unusable_snapshot,
 };
 use vault_format::consul::ConsulCatalog;
 use vault_format::{ArchiveError, ContentFingerprint, Product, Snapshot};
@@ -23,11 +24,16 @@ use super::super::keys::{FOLDER, path_of};
 use super::super::{snapshot, source};
 use super::safety_checks::{VAULT_LOCK, vault_prefix};
 use super::{ConsulConnection, KIND, forbidden, identity};
+use crate::name_list::list;
 
 const SNAPSHOT_FILE: &str = "consul.snap";
 const ONLY_IN_BACKUP: &str = "only in the backup";
 const DIFFERS: &str = "differs";
 const NOT_IN_BACKUP: &str = "not in the backup";
+/// The objects that a secondary datacenter copies from the primary.
+const REPLICATED: [&str; 5] = ["acl/policy/", "acl/role/", "acl/token/", "config/", "intention/"];
+const RESYNC: &str = "restart this datacenter's leader, which then copies them from the primary again. \
+                      To change them everywhere, restore the primary";
 
 /// A snapshot with the fingerprints of its keys and other objects.
 struct IndexedConsulSnapshot {
@@ -87,6 +93,9 @@ pub(super) struct ConsulSnapshotRestore<'p> {
     auth_methods: [AuthMethods; 2],
     /// The reason why the live auth methods are unknown.
     unread: Option<ServerError>,
+    /// The replicated objects that the restore changes, if this is a secondary datacenter. Replication
+    /// does not repair them, because the leader copies only those that change in the primary.
+    replicated: Vec<String>,
     /// The auth methods that could not be recreated.
     failures: Vec<(String, ServerError)>,
 }
@@ -101,6 +110,34 @@ async fn take_live_snapshot(
     Ok(IndexedConsulSnapshot::of(SnapshotRetryPolicy::retry_briefly(take).await?).await?)
 }
 
+/// Returns the primary datacenter, if this one replicates its ACLs. This request needs no token.
+async fn primary_datacenter(consul: &ConsulConnection) -> Option<String> {
+    let status: serde_json::Value =
+        consul.server.get("acl/replication", None).await.ok()?.json().ok()?;
+    status["SourceDatacenter"].as_str().filter(|_| status["Enabled"] == true).map(str::to_owned)
+}
+
+/// Fails if the primary has no reachable leader. A restore makes the secondary's leader set up the
+/// service mesh's CA again, and it steps down for as long as that fails.
+async fn require_primary(consul: &ConsulConnection, primary: &str) -> Result<(), RestoreError> {
+    let request = consul.server.request(Method::GET, "status/leader", None).query("dc", primary);
+    if request
+        .send()
+        .await
+        .and_then(|answer| answer.json::<String>())
+        .is_ok_and(|it| !it.is_empty())
+    {
+        return Ok(());
+    }
+    let message = format!(
+        "the primary datacenter {} is unreachable. A secondary needs it to check tokens, and to keep \
+         a stable leader after a full restore; nothing was changed",
+        backup::text::escape::plain(primary)
+    );
+    let remedy = "restore the primary first, or restore individual keys with --include";
+    Err(refusal(Code::Unavailable, message, remedy).unchanged())
+}
+
 pub(super) async fn plan(
     source: BackedUpSource<'_>,
     consul: ConsulConnection,
@@ -108,9 +145,13 @@ pub(super) async fn plan(
 ) -> Result<ConsulSnapshotRestore<'_>, RestoreError> {
     snapshot.require_exact(Product::Consul).map_err(unusable_snapshot)?;
     let mut backup = IndexedConsulSnapshot::of(snapshot).await.map_err(unusable_snapshot)?;
+    let primary = primary_datacenter(&consul).await;
     // Taking and restoring a snapshot require the same permission.
     let mut before = match take_live_snapshot(&consul, consul.token.as_ref()).await {
         Err(miss) if miss.code() == Code::PermissionDenied => {
+            if let Some(primary) = &primary {
+                require_primary(&consul, primary).await?;
+            }
             return Err(forbidden("take and restore snapshots"));
         }
         before => before?,
@@ -153,6 +194,15 @@ pub(super) async fn plan(
         line.changes.push("bootstrap token".to_owned());
     }
     let is_replaced = action != RestoreAction::Skip;
+    let paths = differing.iter().map(|(path, _)| path.clone());
+    let mut replicated =
+        Vec::from_iter(paths.filter(|path| REPLICATED.iter().any(|it| path.starts_with(it))));
+    let has_mesh = before.marks.keys().any(|path| path.starts_with(b"connect-ca/"));
+    match primary {
+        None => replicated.clear(),
+        Some(primary) if has_mesh && action.writes() => require_primary(&consul, &primary).await?,
+        Some(_) => {}
+    }
     let (mut objects, mut extras) = (Vec::new(), Vec::new());
     for (path, how) in differing {
         let kind = if path.starts_with(FOLDER) { "key" } else { "object" };
@@ -182,6 +232,7 @@ pub(super) async fn plan(
         extras,
         auth_methods,
         unread,
+        replicated,
         failures,
     })
 }
@@ -221,6 +272,12 @@ impl TargetRestore for ConsulSnapshotRestore<'_> {
         }
         let mut warnings = Vec::from_iter(self.unread.iter().map(|error| {
             format!("cannot read the live ACL auth methods, so the plan and the safety file may omit them: {error}")
+        }));
+        warnings.extend(list(&self.replicated).map(|all| {
+            format!(
+                "this is a secondary datacenter, and the restore makes these objects differ from the \
+                 primary: {all}. It then exits with code 6; {RESYNC}"
+            )
         }));
         let is_revived = |it: &&ServerPlanEntry| {
             it.action == RestoreAction::Create && it.path.starts_with("acl/token/")
@@ -342,6 +399,15 @@ impl TargetRestore for ConsulSnapshotRestore<'_> {
             report.items.extend(self.failures.iter().map(|(path, error)| {
                 ServerPlanEntry::new(path, "object", RestoreAction::Create, "")
                     .report_with(ItemOutcome::Failed, error)
+            }));
+            let resync = FailureReason::Unverified.with_step(RESYNC);
+            report.items.extend(self.replicated.iter().map(|path| {
+                ServerPlanEntry::new(path, "object", RestoreAction::Overwrite, "")
+                    .report_with(
+                        ItemOutcome::NotEqual,
+                        "may now differ from the primary datacenter",
+                    )
+                    .because(resync.clone())
             }));
             let note = "only KV data was compared. The catalog and ACL tokens were also restored, and \
              Consul agents will update the catalog";

@@ -11,10 +11,9 @@ use source_http::{
     ServerClient, ServerError, SnapshotAttemptError, SnapshotRetryPolicy, Token, refusal, resumable,
 };
 
-use super::marker::ReloadMarker;
-use super::service::ClusterNodes;
+use super::service::{ClusterNodes, ReloadMarker, RunningStandbys};
 use super::{FullVaultRestore, InitialVaultState, SETTLE_TIMEOUT};
-use crate::api::{Canary, FORCE, SNAPSHOT, VaultEndpoints, root_token};
+use crate::api::{ActiveVaultNode, Canary, FORCE, SNAPSHOT, VaultEndpoints, root_token};
 use crate::key_file::KeyFile;
 use crate::restore::nodes::{self, NodeWait, PAUSE};
 use crate::restore::preflight::{self, InspectedSnapshot, READ_TIMEOUT_REMEDY};
@@ -72,12 +71,9 @@ impl FullVaultRestore<'_> {
         token: &Token,
         paths: &[&'static str],
     ) -> Result<(), RestoreError> {
-        let active =
-            SnapshotRetryPolicy::retry_briefly(async |_| self.connection.nodes.active().await)
-                .await;
-        let active = match active {
+        let active = match self.upload_target().await {
             Ok(active) => active,
-            Err(error) => return Err(self.fail_before_upload(error.into()).await),
+            Err(error) => return Err(self.fail_before_upload(error).await),
         };
         let canary = match Canary::write(&active.server, token).await {
             Ok(canary) => canary,
@@ -117,22 +113,47 @@ impl FullVaultRestore<'_> {
         Ok(())
     }
 
+    /// Finds the active node. A Vault standby redirects an upload, but an OpenBao standby accepts it,
+    /// and then seals itself.
+    async fn upload_target(&self) -> Result<ActiveVaultNode, RestoreError> {
+        let nodes = &self.connection.nodes;
+        let active = SnapshotRetryPolicy::retry_briefly(async |_| nodes.active().await).await?;
+        if !self.is_openbao() {
+            return Ok(active);
+        }
+        nodes.exclusive(&active).await.ok_or_else(|| {
+            let message = format!(
+                "{} also leads to OpenBao's standbys, which would seal themselves on receiving the \
+                 snapshot, and the active node's own address is unreachable",
+                active.server.address()
+            );
+            refusal(
+                Code::InvalidArgument,
+                message,
+                "pass the address of each node with --vault-address",
+            )
+        })
+    }
+
     /// Adds the marker if OpenBao has running standbys.
     async fn mark_standbys(
         &mut self,
         active: &ServerClient,
         token: &Token,
     ) -> Option<ReloadMarker> {
-        let members = self.live().map(InspectedSnapshot::members).unwrap_or_default();
+        let members = self.live().map_or(0, InspectedSnapshot::members);
         let unsealed = self.nodes.iter().filter(|node| !node.seal_status.sealed).count();
-        if !self.is_openbao() || members.len().max(unsealed) < 2 {
+        if !self.is_openbao() || members.max(unsealed) < 2 {
             return None;
         }
-        self.marked_standbys = Some(false);
-        let marker = ReloadMarker::add(active, token).await?;
+        self.standbys = RunningStandbys::Unmarked;
         let nodes =
-            ClusterNodes::discover(&self.connection.nodes, &self.nodes, &members, token).await;
-        self.marked_standbys = Some(marker.reaches(&nodes.reachable, token).await);
+            ClusterNodes::discover(&self.connection.nodes, &self.nodes, members, token).await;
+        self.discovered = nodes.reachable;
+        let marker = ReloadMarker::add(active, token).await?;
+        if marker.reaches(&self.discovered, token).await {
+            self.standbys = RunningStandbys::Marked;
+        }
         Some(marker)
     }
 
@@ -179,8 +200,9 @@ impl FullVaultRestore<'_> {
                 "Vault rejected the snapshot, because its seal cannot decrypt it: the snapshot \
                  requires {seal}. Forcing the restore would leave Vault permanently sealed"
             );
-            let remedy = "start empty Vault nodes with the `seal` stanza of the Vault that was backed \
-                 up, and restore to them";
+            let remedy = "give the servers the seal key of the backup, which a static seal accepts as \
+                 `previous_key`. Or start empty nodes with the `seal` stanza of the Vault that was \
+                 backed up, and restore to them";
             return refusal(Code::WrongKey, message, remedy);
         }
         let mut text = format!("cannot restore the snapshot to Vault: {error}");

@@ -104,10 +104,18 @@ impl FullVaultRestore<'_> {
              it needs to start. The safety file will still have its secrets"
                 .to_owned()
         });
-        [revived, access, damaged, undo, no_undo, self.transit_warning()]
-            .into_iter()
-            .flatten()
-            .collect()
+        [
+            revived,
+            access,
+            damaged,
+            undo,
+            no_undo,
+            self.transit_warning(),
+            self.namespace_keys_warning(),
+        ]
+        .into_iter()
+        .flatten()
+        .collect()
     }
 
     /// Adds the damaged entries and the revived credentials to the result of an upload.
@@ -125,6 +133,7 @@ impl FullVaultRestore<'_> {
                           them from an earlier backup with --include";
             report.advice.push(advice.to_owned());
         }
+        report.notes.extend(self.namespace_keys_warning());
         let Some(revived) = self.revived().filter(|all| !all.is_empty()) else { return };
         report.notes.push(format!("revoke these credentials again ({}):", counts(&revived)));
         // All are listed, because the restored Vault no longer shows them.

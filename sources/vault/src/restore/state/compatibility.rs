@@ -1,4 +1,6 @@
-//! Predicts what a server cannot run after a full restore. An empty server cannot list its plugins,
+//! Predicts the mounts and policies that fail after a full restore.
+//!
+//! An empty server cannot list its plugins,
 //! so the prediction uses its product and version. Performs no I/O.
 
 use backup::restore::RestoreError;
@@ -10,21 +12,44 @@ use crate::api::product::ServerProduct;
 use crate::restore::list;
 
 /// The secrets engines and auth methods that every OpenBao has.
-const BUILT_IN: &str = "approle cert cubbyhole database generic identity jwt kubernetes kv oidc pki \
-                        rabbitmq ssh system token totp transit userpass";
+const BUILT_IN: [&str; 18] = [
+    "approle",
+    "cert",
+    "cubbyhole",
+    "database",
+    "generic",
+    "identity",
+    "jwt",
+    "kubernetes",
+    "kv",
+    "oidc",
+    "pki",
+    "rabbitmq",
+    "ssh",
+    "system",
+    "token",
+    "totp",
+    "transit",
+    "userpass",
+];
 /// Those that are external plugins from OpenBao 2.7.
-const BUILT_IN_BEFORE_2_7: &str = "kerberos ldap openldap radius";
+const BUILT_IN_BEFORE_2_7: [&str; 4] = ["kerberos", "ldap", "openldap", "radius"];
 /// OpenBao's database plugins, without the suffix `-database-plugin`.
-const DATABASES: &str =
-    "cassandra influxdb mysql mysql-aurora mysql-legacy mysql-rds postgresql redis valkey";
+const DATABASES: [&str; 9] = [
+    "cassandra",
+    "influxdb",
+    "mysql",
+    "mysql-aurora",
+    "mysql-legacy",
+    "mysql-rds",
+    "postgresql",
+    "redis",
+    "valkey",
+];
 /// The policy syntax that only Vault parses.
 const VAULT_SYNTAX: [&str; 3] = ["subscribe_event_types", "\"subscribe\"", "\"recover\""];
 /// The engine that Vault 2 always mounts. Only Vault Enterprise stores data in it.
 pub(super) const UNUSED_ENGINE: &str = "agent_registry";
-
-fn has(names: &str, name: &str) -> bool {
-    names.split_whitespace().any(|known| known == name)
-}
 
 /// Refuses a snapshot whose mounts the target would not find.
 pub(super) fn require_readable(
@@ -60,17 +85,20 @@ pub(super) fn warnings(
         return warnings;
     };
     let is_built_in = |engine: &str| {
-        has(BUILT_IN, engine.trim_start_matches("ns_"))
+        BUILT_IN.contains(&engine.trim_start_matches("ns_"))
             || engine == UNUSED_ENGINE
-            || target.release() < (2, 7) && has(BUILT_IN_BEFORE_2_7, engine)
+            || target.release() < (2, 7) && BUILT_IN_BEFORE_2_7.contains(&engine)
     };
     let mounts = catalog.mounts.iter().filter(|mount| !is_built_in(&mount.engine));
     let databases = catalog.database_plugins.iter();
     let databases = databases
-        .filter(|(_, plugin)| !has(DATABASES, plugin.trim_end_matches("-database-plugin")));
+        .filter(|(_, plugin)| !DATABASES.contains(&plugin.trim_end_matches("-database-plugin")));
     let users = mounts.map(|mount| (&mount.path, &mount.engine)).chain(databases);
     warnings.extend(list(users.map(|(path, plugin)| format!("{path} ({plugin})"))).map(|all| {
-        format!("these will not work unless you install their plugins, which {name} does not include: {all}")
+        format!(
+            "these mounts and database connections will not work unless you install their plugins, \
+             which {name} does not include: {all}"
+        )
     }));
     let policies_with = |parts: &[&str]| {
         let items = catalog.config_items.iter().filter(|(path, item)| {

@@ -2,14 +2,14 @@
 //!
 //! The unseal keys are saved first, because the next restart needs them, and then the snapshot is
 //! uploaded. A 204 response does not mean that the restore is done: the restore waits until every
-//! node is serving, and then compares a new snapshot with the backup and asks each node what it
-//! serves. Running the same command
+//! node is serving, and then compares a new snapshot with the backup and checks each
+//! node. Running the same command
 //! again resumes an interrupted restore at any step.
 
 mod apply;
 mod caveats;
 mod compatibility;
-mod marker;
+
 mod plan;
 mod preview;
 mod raft_key;
@@ -36,7 +36,7 @@ use crate::cluster::VaultKubernetesAccess;
 use crate::key_file::KeyFile;
 use crate::{issues, records};
 pub(super) use plan::plan;
-use service::ServiceReport;
+use service::{RunningStandbys, ServiceReport};
 
 /// How long to wait for the nodes to load the state and elect a leader.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(300);
@@ -76,12 +76,13 @@ pub(super) struct FullVaultRestore<'p> {
     needs_restart: Vec<String>,
     /// Whether Vault's data and the unsealer's keys are known to be as they were before the restore.
     is_untouched: bool,
-    /// The target's product, if it tells.
+    /// The target's product, if it reports one.
     product: Option<ServerProduct>,
-    /// What a Vault that is equal to the backup serves, with a plan line for each problem.
+    /// For a Vault that is equal to the backup: the plan lines and the result of the service check.
     service: Option<(Vec<ServerPlanEntry>, ServiceReport)>,
-    /// Set if standbys were running during the upload: whether they all had the marker.
-    marked_standbys: Option<bool>,
+    standbys: RunningStandbys,
+    /// The OpenBao nodes that were found before the upload.
+    discovered: Vec<VaultNode>,
 }
 
 impl FullVaultRestore<'_> {
@@ -213,12 +214,13 @@ impl TargetRestore for FullVaultRestore<'_> {
                 if let Some(opened) = opened {
                     records::all(&opened.catalog)
                         .for_each(|(path, record)| taken.add_record(path, record));
-                    keys = keys.or(Some(KeyFile::new(
-                        &outline.seal,
-                        &opened.shares,
-                        &self.connection.keys,
-                        None,
-                    )));
+                    let own =
+                        KeyFile::new(&outline.seal, &opened.shares, &self.connection.keys, None);
+                    keys.get_or_insert(own).namespace_keys_hex = opened
+                        .namespace_shares
+                        .iter()
+                        .map(|share| share.hex().to_string())
+                        .collect();
                 }
             }
             keys.iter().for_each(|keys| taken.add_key(KEYS, keys.bytes()));

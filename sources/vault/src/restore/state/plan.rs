@@ -8,6 +8,7 @@ use proto_types::{Code, Sha256};
 use source_http::{BackedUpSource, ServerError, ServerPlanEntry, refusal, unusable_snapshot};
 
 use super::apply::accepts_root_token;
+use super::service::RunningStandbys;
 use super::{EQUAL, FullVaultRestore, InitialVaultState, caveats, compatibility};
 use crate::api::VaultNode;
 use crate::api::product::ServerProduct;
@@ -100,18 +101,20 @@ pub(in super::super) async fn plan<'p>(
         is_untouched: true,
         product,
         service: None,
-        marked_standbys: None,
+        standbys: RunningStandbys::None,
+        discovered: Vec::new(),
     };
     state.decide()?;
-    if let Some(live) = state.live().filter(|_| !state.replaces_other_vault()) {
-        let is_equal = state.line.action == RestoreAction::Unchanged;
-        // Only OpenBao's standbys can differ from the active node.
-        if is_equal || state.is_openbao() {
-            let service = state.check_service(live).await;
-            match is_equal {
-                true => state.service = Some((service.lines(), service)),
-                false => state.warnings.extend(service.node_warnings()),
-            }
+    let is_equal = state.line.action == RestoreAction::Unchanged;
+    // Only OpenBao's standbys can differ from the active node.
+    if let InitialVaultState::Serving(serving) = &state.start
+        && (is_equal || state.is_openbao())
+    {
+        let tokens = state.connection.tokens(serving.is_same == Some(true));
+        let service = state.check_service(&serving.now, tokens, &serving.token).await;
+        match is_equal {
+            true => state.service = Some((service.lines(), service)),
+            false => state.warnings.extend(service.warnings(state.line.action.writes())),
         }
     }
     Ok(state)
@@ -289,14 +292,13 @@ impl FullVaultRestore<'_> {
         let catalog = self.backup.opened.as_ref().map(|opened| &opened.catalog);
         let other =
             other.into_iter().flat_map(|it| compatibility::warnings(is_from_vault, catalog, it));
-        let has_standbys = serving.is_some_and(|it| it.now.members().len() > 1);
-        let restart = (is_uploaded && has_standbys && self.is_openbao() && !changes_keys).then(|| {
-            "after this restore, OpenBao's standbys will serve their cached data until you restart them. \
-             The restore then names them, and exits with code 6"
+        let unknown = self.product.is_none().then(|| {
+            "sys/health does not show whether the server is Vault or OpenBao, so their compatibility \
+             and OpenBao's standbys are not checked"
                 .to_owned()
         });
         self.warnings =
-            other.chain(seal).chain(version).chain(audit).chain(caveats).chain(restart).collect();
+            other.chain(unknown).chain(seal).chain(version).chain(audit).chain(caveats).collect();
         let revived = self.revived().filter(|_| is_uploaded).unwrap_or_default();
         let first = [differing, keys, doubt].into_iter().flatten();
         self.line.changes =

@@ -3,7 +3,7 @@
 use backup::restore::{ExtraItem, RestoreAction};
 use backup::text::escape::plain;
 use proto_types::count;
-use vault_format::vault::{InventoryChange, RestoreEffect};
+use vault_format::vault::{InventoryChange, InventoryItem, RestoreEffect};
 
 use super::{FullVaultRestore, InitialVaultState, list};
 use crate::restore::comparison;
@@ -61,6 +61,19 @@ impl FullVaultRestore<'_> {
         changes.extend(self.changes().iter().map(describe));
     }
 
+    /// Returns a warning if the restore reverts a rotation of a namespace's keys.
+    pub(super) fn namespace_keys_warning(&self) -> Option<String> {
+        let changes = self.changes();
+        let reverted = changes.iter().filter(|change| change.effect == RestoreEffect::Overwrite);
+        let namespaces =
+            list(reverted.filter_map(|it| it.path.strip_suffix(InventoryItem::UNSEAL_KEYS)))?;
+        Some(format!(
+            "the restore reverts a key rotation of these namespaces, which keep running, but need their \
+             unseal keys from the time of the snapshot after the next restart: {namespaces}. Make sure \
+             that you have those keys, and put them into the agent's `keys_file`"
+        ))
+    }
+
     /// Returns a warning if the restore removes or replaces transit keys.
     pub(super) fn transit_warning(&self) -> Option<String> {
         let changes = self.changes();
@@ -71,8 +84,8 @@ impl FullVaultRestore<'_> {
         });
         let keys = list(keys.map(|change| change.path))?;
         Some(format!(
-            "data that was encrypted with key versions newer than the backup can no longer be \
-             decrypted after the restore. These transit keys have changed: {keys}"
+            "data that was encrypted with a key version that the snapshot lacks can no longer be \
+             decrypted after the restore. These transit keys differ: {keys}"
         ))
     }
 
@@ -93,6 +106,14 @@ impl FullVaultRestore<'_> {
         if !matches!(self.line.action, RestoreAction::Overwrite | RestoreAction::Conflict) {
             return None;
         }
+        let key_remedy = |snapshot: &InspectedSnapshot| match snapshot.outline.seal.is_shamir() {
+            true => "pass its unseal keys with --vault-keys",
+            // `undo` has no seal flags.
+            false if self.source.backup.is_safety_file() => {
+                "preview `strongroom restore --from SAFETY_FILE --to-vault` with a seal flag"
+            }
+            false => snapshot.outline.seal.decryption_hint(),
+        };
         let (cause, remedy) = match self.live() {
             None => ("Vault is sealed".to_owned(), "unseal it"),
             Some(now) if comparison::is_same_data(&self.backup, now) => return None,
@@ -119,12 +140,5 @@ impl FullVaultRestore<'_> {
             "cannot compare Vault with the backup, because {cause}. The restore may delete or \
              change mounts, secrets and policies that are not listed; to list them, {remedy}"
         ))
-    }
-}
-
-fn key_remedy(snapshot: &InspectedSnapshot) -> &'static str {
-    match snapshot.outline.seal.is_shamir() {
-        true => "pass its unseal keys with --vault-keys",
-        false => snapshot.outline.seal.decryption_hint(),
     }
 }

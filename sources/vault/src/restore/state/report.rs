@@ -3,13 +3,13 @@
 use backup::restore::{Failure, FailureReason, ItemOutcome, RestoreAction, TargetReport};
 use backup::text::escape;
 use proto_types::{Code, count};
-use source_http::{KEYS, ServerPlanEntry, SnapshotAttemptError};
+use source_http::{KEYS, ServerPlanEntry, Token};
 
 use super::apply::accepts_root_token;
 use super::caveats::REGAIN_ACCESS;
-use super::service::{ClusterNodes, ServiceCheck, ServiceReport};
+use super::service::{ClusterNodes, RunningStandbys, ServiceCheck, ServiceReport};
 use super::{EQUAL, FullVaultRestore, list};
-use crate::api::{FORCE, SNAPSHOT, has_capabilities};
+use crate::api::FORCE;
 use crate::restore::comparison;
 use crate::restore::preflight::{self, InspectedSnapshot};
 
@@ -46,20 +46,32 @@ impl FullVaultRestore<'_> {
         }
         let (mut needs_restart, mut serving) = (self.needs_restart.clone(), self.nodes.len());
         match self.state_now().await {
-            Ok(now) => {
+            Ok((now, token)) => {
                 self.verify(&now, &mut report);
-                let service = self.check_service(&now).await;
+                let service =
+                    self.check_service(&now, self.connection.tokens_after().collect(), token).await;
                 serving = serving.max(service.nodes);
                 let stale = service.add_to(&mut report);
                 needs_restart
                     .extend(stale.into_iter().filter(|it| !self.needs_restart.contains(it)));
             }
             Err(reason) => {
-                let step = reason.is_none().then(|| {
-                    format!("the snapshot was loaded, so do not restore it again. To get a token, {REGAIN_ACCESS}")
+                let token = reason.is_none().then(|| {
+                    format!(
+                        "the snapshot was loaded, so do not restore it again. Use a token from the time of \
+                         the snapshot, or {REGAIN_ACCESS}"
+                    )
                 });
+                let restart = (self.standbys != RunningStandbys::None).then(|| {
+                    "restart the standby nodes, which may still serve the data from before the restore".to_owned()
+                });
+                let step = token
+                    .into_iter()
+                    .chain(restart)
+                    .reduce(|first, next| format!("{first}. Also {next}"));
                 let note = reason.as_deref().unwrap_or(NO_TOKEN);
                 let item = self.line.report_with(ItemOutcome::NotCompared, note);
+
                 report
                     .items
                     .push(item.because(Failure { reason: FailureReason::Unverified, step }));
@@ -140,58 +152,55 @@ impl FullVaultRestore<'_> {
         prefix.is_some() && prefix != self.keys.key_prefix.as_ref()
     }
 
-    /// Asks the nodes what they serve. `now` is their current state.
-    pub(super) async fn check_service(&self, now: &InspectedSnapshot) -> ServiceReport {
-        let endpoints = &self.connection.nodes;
-        let connect = async {
-            Ok::<_, SnapshotAttemptError>(
-                endpoints.connect(&endpoints.active().await?.server.endpoint).await?,
-            )
-        };
-        let active = match connect.await {
-            Ok(node) => node,
-            Err(error) => return ServiceReport::not_run(&error),
-        };
-        let tokens = match self.line.action.writes() && !self.is_untouched {
-            true => self.connection.tokens_after().collect(),
-            false => self.connection.tokens(true),
-        };
-        // A token that can list the mounts is preferred to one that can only take snapshots.
-        let mut best = None;
-        'search: for wanted in [("read", "sys/mounts"), ("read", SNAPSHOT)] {
-            for token in &tokens {
-                if has_capabilities(&active.server, token, [wanted]).await == Some([true]) {
-                    best = Some(*token);
-                    break 'search;
+    /// Checks each node. `now` is their current state, which `fallback` has read. It is used unless one
+    /// of `tokens` can list the mounts.
+    pub(super) async fn check_service(
+        &self,
+        now: &InspectedSnapshot,
+        tokens: Vec<&Token>,
+        fallback: &Token,
+    ) -> ServiceReport {
+        let (endpoints, mut token) = (&self.connection.nodes, fallback);
+        if let Ok(active) = endpoints.active().await {
+            for candidate in tokens {
+                if active
+                    .server
+                    .get("sys/mounts", Some(candidate))
+                    .await
+                    .is_ok_and(|it| it.status.is_success())
+                {
+                    token = candidate;
+                    break;
                 }
             }
         }
-        let Some(token) = best else {
-            return ServiceReport::not_run(&"no token has the permissions");
-        };
-        let (members, mut known) = (now.members(), self.nodes.clone());
-        known.retain(|node| !node.seal_status.sealed);
+        // For some seconds after an upload, the active node does not list its standbys.
+        let mut known = self.nodes.clone();
+        if self.discovered.len() > known.len() {
+            known.clone_from(&self.discovered);
+            for node in &mut known {
+                node.seal_status.sealed = node.refresh().await.map_or(true, |status| status.sealed);
+            }
+        }
         let check = ServiceCheck {
-            active: &active.server,
-            nodes: &ClusterNodes::discover(endpoints, &known, &members, token).await,
-            members: members.len(),
+            nodes: ClusterNodes::discover(endpoints, &known, now.members(), token).await,
             token,
             is_openbao: self.is_openbao(),
             catalog: now.opened.as_ref().map(|opened| &opened.catalog),
-            had_standbys: self.marked_standbys.is_some(),
-            is_marked: self.marked_standbys == Some(true),
+            standbys: self.standbys,
         };
         check.run().await
     }
 
     /// Takes a snapshot of the restored state with any token that works. The error is `None` if none does.
-    async fn state_now(&self) -> Result<InspectedSnapshot, Option<String>> {
+    async fn state_now(&self) -> Result<(InspectedSnapshot, &Token), Option<String>> {
         let mut reason = None;
         for token in self.connection.tokens_after() {
             match preflight::snapshot(&self.connection, token).await {
                 Ok((outline, _)) => {
                     return InspectedSnapshot::of(outline, &self.connection)
                         .await
+                        .map(|now| (now, token))
                         .map_err(|flaw| Some(flaw.to_string()));
                 }
                 Err(miss) if miss.code() == Code::PermissionDenied => {}

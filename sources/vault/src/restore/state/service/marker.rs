@@ -18,21 +18,21 @@ pub(super) const PREFIX: &str = "strongroom-restore-";
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A mount that exists only until the snapshot is loaded.
-pub(super) struct ReloadMarker(String);
+pub(in super::super) struct ReloadMarker(String);
 
 impl ReloadMarker {
     /// Adds the mount. Returns `None` if the token may not.
-    pub(super) async fn add(active: &ServerClient, token: &Token) -> Option<Self> {
+    pub(in super::super) async fn add(active: &ServerClient, token: &Token) -> Option<Self> {
         let path = format!("{PREFIX}{:08x}", SystemRandom.next_u64() >> 32);
         let mount = json!({"type": "kv", "description": "temporary marker of a full restore"});
         let answer = active.post(&format!("sys/mounts/{path}"), Some(token), &mount).await;
         answer.ok()?.status.is_success().then_some(Self(path))
     }
 
-    /// Waits until every unsealed node lists the mount. Returns whether they all do.
-    pub(super) async fn reaches(&self, nodes: &[VaultNode], token: &Token) -> bool {
+    /// Waits until every node lists the mount. Returns whether they all do.
+    pub(in super::super) async fn reaches(&self, nodes: &[VaultNode], token: &Token) -> bool {
         let began = Instant::now();
-        for node in nodes.iter().filter(|node| !node.seal_status.sealed) {
+        for node in nodes {
             loop {
                 let answer = node.server.get("sys/mounts", Some(token)).await;
                 let mounts: Value = answer.and_then(|it| it.json()).unwrap_or_default();
@@ -49,7 +49,7 @@ impl ReloadMarker {
     }
 
     /// Removes the mount after a failed upload. If that fails too, the next full restore removes it.
-    pub(super) async fn remove(self, active: &ServerClient, token: &Token) {
+    pub(in super::super) async fn remove(self, active: &ServerClient, token: &Token) {
         let path = format!("sys/mounts/{}", self.0);
         let _ = active.request(Method::DELETE, &path, Some(token)).short_timeout().send().await;
     }
