@@ -11,10 +11,10 @@ proto_types::finding_kinds! {
     /// admission control until you scale up again. docs/neuvector.md explains each step, and how to
     /// recover the changes since that backup.
     SECRET_REPLACED = "source-neuvector-secret-replaced", Critical, ByPerson,
-        "unless you reinstalled, back up and get the old Secret: `strongroom restore --cluster \
+        "unless you reinstalled, back up and get the Secret: `strongroom restore --cluster \
          NAME --backup NUMBER --kek kek.key --to DIR --source SOURCE --include \
-         store-secret.json`. Without a volume, stopping erases all settings: restore that backup \
-         with --to-neuvector, then --include newer items (`strongroom changes`). Run `kubectl \
+         store-secret.json`. Without a volume, stopping erases all settings: afterward, restore that backup \
+         with --to-neuvector, and --include newer items (`strongroom changes`). Run `kubectl \
          scale -n NAMESPACE deploy/neuvector-controller-pod --replicas 0`; with no pod left, \
          `kubectl replace --force -f DIR/store-secret.json`. Scale up, back up, and clear this \
          finding";
@@ -27,7 +27,7 @@ proto_types::finding_kinds! {
         "save nothing in NeuVector, and back up. Get the last complete backup's Secret: \
          `strongroom restore --cluster NAME --backup NUMBER --kek kek.key --to DIR --source \
          SOURCE --include store-secret.json`. Without a volume, stopping erases all settings: \
-         restore that backup with --to-neuvector, then --include newer items (`strongroom \
+         afterward, restore that backup with --to-neuvector, then --include newer items (`strongroom \
          changes`). Run `kubectl scale -n NAMESPACE deploy/neuvector-controller-pod --replicas \
          0`; with no pod left, `kubectl replace --force -f DIR/store-secret.json`. Scale up";
     /// The Secret `neuvector-store-secret` has the wrong encryption keys. One or more keys do not
@@ -40,7 +40,7 @@ proto_types::finding_kinds! {
         "back up, and get the last complete backup's Secret (if none, re-enter the values): \
          `strongroom restore --cluster NAME --backup NUMBER --kek kek.key --to DIR --source \
          SOURCE --include store-secret.json`. Without a volume, stopping erases all settings: \
-         restore that backup with --to-neuvector, then --include newer items (`strongroom \
+         afterward, restore that backup with --to-neuvector, then --include newer items (`strongroom \
          changes`). Run `kubectl scale -n NAMESPACE deploy/neuvector-controller-pod --replicas \
          0`; with no pod left, `kubectl replace --force -f DIR/store-secret.json`. Scale up";
     /// The Secret `neuvector-store-secret`, which holds NeuVector's encryption keys, is not in the
@@ -69,8 +69,8 @@ proto_types::finding_kinds! {
          affected settings from the last complete backup with `strongroom restore --cluster NAME \
          --backup NUMBER --to-neuvector --include PATH --on-conflict overwrite`. The damaged \
          fields are listed in skipped.txt in the agent's state_dir";
-    /// Admission control is enabled, and a NeuVector controller serves its API and its readiness
-    /// port, but its webhook port 20443 refused connections for 20 seconds. By default, Kubernetes
+    /// A NeuVector controller's admission webhook is down. The controller serves its API and its
+    /// readiness port, but port 20443 refused connections for 20 seconds. By default, Kubernetes
     /// admits every pod when the webhook fails. The usual cause is a restart after the Secret
     /// `neuvector-store-secret` was replaced. skipped.txt in the agent's `state_dir` lists the
     /// controllers. The finding stays until a backup reaches every webhook, or admission control is
@@ -82,8 +82,8 @@ proto_types::finding_kinds! {
          --replicas 0`. When no pod remains, scale up, so that they create new certificates. The \
          next backup checks the webhooks again, if the agent can reach port 20443. See \
          docs/neuvector.md";
-    /// Admission control is enabled, but the agent cannot tell whether a NeuVector controller's
-    /// webhook works, because the path to it is blocked. Backups are not affected.
+    /// The agent cannot check NeuVector's admission webhook, because the path to it is blocked.
+    /// Backups are not affected.
     WEBHOOKS_UNCHECKED = "source-neuvector-webhooks-unchecked", Info, ByItself,
         "to enable the check, let the agent reach the controllers' ports 20443 and 18500 through \
          any NetworkPolicy, and through the Service that `address` names";

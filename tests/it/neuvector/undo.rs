@@ -41,7 +41,7 @@ async fn neuvector_undo_deletes_created_items_unless_they_are_used() {
     assert_eq!(undo(&agent, &report, &[]).await.success().json()["state"], "undone");
     assert_eq!(state(&neuvector).await, before);
 
-    // The REST API gives the admission rule another ID, and deleting logs nobody out.
+    // The REST API gives the admission rule another ID, and deleting logs no user out.
     let session = neuvector.controller().await.add_session();
     let report = restore(&neuvector, &agent, backup, &names, &["--keep-sessions"]).await;
     assert_eq!(ids(&neuvector, DENY_ORDER).await, [1001, 1003]);

@@ -1,4 +1,4 @@
-//! Restores into three real OpenBao nodes, and judges each result by asking every node.
+//! Restores into three real OpenBao nodes, and verifies each result on every node.
 //! `tests/prove openbao` runs these tests with the `bao` in `PATH`.
 
 use proto_types::Code;

@@ -52,7 +52,7 @@ fn rule(kv: &mut Kv, lists: &[RuleKeys], id: &str) -> Result<(), Reply> {
 fn group(kv: &mut Kv, name: &str) -> Result<(), Reply> {
     let stored = require_object(kv.get(&format!("group/{name}")))?;
     require(stored["reserved"] != true && stored["cfg_type"] != 3, "the group is protected")?;
-    // There are no workloads, so a learned group in Protect mode stands for one with members.
+    // There are no workloads, so a learned group in Protect mode represents one with members.
     require(
         stored["cfg_type"] != 1 || stored["policy_mode"] != "Protect",
         "the group has members",

@@ -69,7 +69,7 @@ impl Client {
                 match personal {
    Some((key, own)) if readers.iter().any(|it| it.fingerprint == *own) => Ok((key, "personal")),
    _ if readers.is_empty() => recovery.map(|key| (key, "recovery"))
-     .ok_or("nobody has a grant for it. To check it with the recovery key, add --shares"),
+     .ok_or("no user has a grant for it. To check it with the recovery key, add --shares"),
    _ => Err("you have no grant for it. Run this command with the login of one of its readers"),
   }
             };

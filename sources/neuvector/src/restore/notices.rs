@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use neuvector_format::{
-    CompetingRules, Export, ExportPair, PartialRestoreEntry, RuleOrder, dangling_references,
-    endpoint, granted_roles, revives_credential, summarize_key,
+    CompetingRules, Export, ExportPair, FieldDecryptor, PartialRestoreEntry, RuleOrder,
+    dangling_references, endpoint, granted_roles, revives_credential, summarize_key,
 };
 use proto_types::count;
 
@@ -20,6 +20,18 @@ fn rule_kind(list: &str) -> String {
 
         _ => format!("admission {}", list.rsplit('/').next().unwrap_or_default()),
     }
+}
+
+/// Names the learned data that stays in force if a full restore imports nothing.
+pub(super) fn kept_learning(side: ExportPair<'_>, opener: &mut FieldDecryptor) -> Option<String> {
+    let keys = side.learned_differences(opener);
+    (!keys.is_empty()).then(|| {
+        format!(
+            "nothing is imported, so the rules and processes that NeuVector has learned since the backup \
+             stay in force, as does the order of learned rules. Review these items in the console: {}",
+            first_names(&keys)
+        )
+    })
 }
 
 /// Describes the order of a list of rules after the restore.

@@ -399,6 +399,17 @@ impl PartialNeuVectorRestore<'_> {
             self.by_import(live.clone(), run).await?
         };
         run.writes.finish_batch(paths(), &report);
+        // An import replaces the order list, so it drops a rule that was added since the last export.
+        for key in &result.found.unlisted_rules() - &live.unlisted_rules() {
+            let note =
+                "was added during the restore, and is now in no order list, so it has no effect";
+            let failure =
+                FailureReason::Unverified.with_step("create the rule again in NeuVector's console");
+            report.items.push(
+                ItemReport::new(endpoint::path_of(key), ItemOutcome::NotEqual, note.to_owned())
+                    .because(failure),
+            );
+        }
         for path in result.renamed.values().map(|key| endpoint::path_of(key)) {
             run.writes.finish(path.as_bytes(), WriteResult::Written);
         }

@@ -183,13 +183,14 @@ impl ConfigItemClient<'_> {
         self.item.group_ids.is_empty() || self.item.group_ids.contains(&text(&group["id"]))
     }
 
-    /// Describes the effects of recreating the item, including those on groups.
+    /// Returns the reason for recreating the item, with its effects on groups.
     async fn recreation_effects(&self) -> Result<String, ServerError> {
         let groups = self.former_groups().await?;
         let names = |is_same| {
             list(groups.iter().filter(|it| self.is_same_group(&it.1) == is_same).map(|it| it.0))
         };
         let effects = [
+            Some("missing".to_owned()),
             names(true)
                 .map(|all| format!("it rejoins these groups, and gains their policies: {all}")),
             names(false).map(|all| {
@@ -393,10 +394,7 @@ impl PlannedConfigItem {
                     line(RestoreAction::Refused, &cause)
                 }
                 (_, Some(changes)) => ServerPlanEntry { changes, ..line(action, "differs") },
-                (_, None) => {
-                    let reason = format!("missing; {}", client.recreation_effects().await?);
-                    line(RestoreAction::Create, reason.trim_end_matches("; "))
-                }
+                (_, None) => line(RestoreAction::Create, &client.recreation_effects().await?),
             };
             Ok::<_, ServerError>((line, live))
         };
@@ -469,10 +467,9 @@ impl PlannedConfigItem {
                     ItemOutcome::NotEqual,
                     format!("Vault (-) differs from the backup (+): {changes}"),
                 ),
-                _ if line.action == RestoreAction::Create => line.report_with(
-                    ItemOutcome::Created,
-                    line.reason.split_once("; ").unwrap_or_default().1,
-                ),
+                _ if line.action == RestoreAction::Create => {
+                    line.report_with(ItemOutcome::Created, &line.reason)
+                }
                 _ => line.as_planned(),
             },
         };

@@ -199,7 +199,7 @@ async fn finish_decrypts_a_new_backup_after_each_of_two_disasters() {
     dialog.answer("Sign this?", "y").await;
     dialog.answer("resume pruning", "y").await;
     let shown = dialog.agree().await.success().stdout;
-    for part in ["decrypted  harbour@", "pier: nobody has a grant", "quay: it is revoked"] {
+    for part in ["decrypted  harbour@", "pier: no user has a grant", "quay: it is revoked"] {
         assert!(shown.contains(part), "{part} in {shown}");
     }
     assert!(!it.is_unfinished().await);

@@ -38,6 +38,14 @@ impl<'e> ExportPair<'e> {
         self.found.pairs.keys().filter_map(effect).collect()
     }
 
+    /// Returns the keys that differ only through learning, which is no reason to import.
+    pub fn learned_differences(self, opener: &mut FieldDecryptor) -> Vec<String> {
+        let effects = self.import_side_effects(opener).into_iter();
+        let learned = effects.filter(|(key, _)| cfg_type_of(&self.found.value(key)) == LEARNED);
+        let moved = order::moved_below_learned(self.wanted, self.found);
+        moved.into_iter().chain(learned.map(|(key, _)| key.clone())).collect()
+    }
+
     fn reverted(self, key: &str, opener: &mut FieldDecryptor) -> Option<ImportSideEffect> {
         let (endpoint, name) = endpoint::split(key);
         let is_of_service = endpoint == "group"

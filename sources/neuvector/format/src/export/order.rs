@@ -86,6 +86,34 @@ pub(crate) fn heads(export: &Export, list: &str) -> Vec<RuleListEntry> {
     Vec::<&RawValue>::into_iter(all.unwrap_or_default()).filter_map(head).collect()
 }
 
+impl Export {
+    /// Returns the keys of the rules that are in no order list, and so have no effect.
+    pub fn unlisted_rules(&self) -> BTreeSet<&String> {
+        let lists = self.pairs.keys().filter(|key| is_list(key));
+        let listed: BTreeSet<String> =
+            lists.flat_map(|list| keys(&heads(self, list), list)).collect();
+        self.pairs.keys().filter(|key| list_of(key).is_some() && !listed.contains(*key)).collect()
+    }
+}
+
+/// Returns the keys of the network deny rules that now follow a learned rule which they preceded.
+pub(crate) fn moved_below_learned(backup: &Export, live: &Export) -> Vec<String> {
+    let places = |export| {
+        HashMap::<u64, usize>::from_iter(
+            heads(export, NETWORK_LIST).iter().map(|it| it.id).zip(0..),
+        )
+    };
+    let (now, mut moved, mut first_learned) = (places(live), Vec::new(), usize::MAX);
+    for head in heads(backup, NETWORK_LIST).into_iter().rev() {
+        match now.get(&head.id) {
+            Some(place) if head.maker == LEARNED => first_learned = first_learned.min(*place),
+            Some(place) if head.is_deny && *place > first_learned => moved.push(head),
+            _ => {}
+        }
+    }
+    keys(&moved, NETWORK_LIST)
+}
+
 /// Returns the keys of the rules in an order list.
 pub(crate) fn keys(heads: &[RuleListEntry], list: &str) -> Vec<String> {
     let folder = list.replacen("/ziprules", "/rule", 1).replacen("/rules", "/rule", 1);

@@ -144,6 +144,11 @@ impl PartialRestore {
                 pairs.insert(holder.to_owned(), value.to_string());
             }
         }
+        // An import that has this key raises the revisions, so that the managed clusters fetch the items.
+        if pairs.keys().any(|key| cfg_type_of(&self.wanted.value(key)) == FEDERATED) {
+            let revisions = live.pairs.get_key_value("federation/rules_revision");
+            pairs.extend(revisions.map(|(key, value)| (key.clone(), value.clone())));
+        }
         let exported_from_role = live.header.exported_from_role.clone();
         let header =
             Header { sections: Vec::new(), exported_from_role, ..self.wanted.header.clone() };

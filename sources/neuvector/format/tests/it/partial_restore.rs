@@ -383,3 +383,40 @@ fn a_user_restore_includes_namespace_roles() {
         ["user/nina", "user_role/tills"]
     );
 }
+
+#[test]
+fn rules_outside_their_order_list_are_found() {
+    let mut export = with_rules(&[1, 2, 500]);
+    let before = export.unlisted_rules().len();
+    change(&mut export, ORDER, |heads| drop(heads.as_array_mut().unwrap().remove(1)));
+    assert!(export.unlisted_rules().contains(&"policy/default/rule/2".to_owned()));
+    assert_eq!(export.unlisted_rules().len(), before + 1);
+}
+
+#[test]
+fn learned_rules_and_deny_rules_moved_below_them_are_named() {
+    let learned = |backup: &[u64], live: &[u64]| {
+        let [mut wanted, mut found] = [backup, live].map(with_rules);
+        for export in [&mut wanted, &mut found] {
+            change(export, "policy/default/rule/1", |rule| rule["action"] = "deny".into());
+        }
+        let side = neuvector_format::ExportPair { wanted: &wanted, found: &found };
+        side.learned_differences(&mut FieldDecryptor::default())
+    };
+    assert!(learned(&[1, 500], &[1, 500]).is_empty() && learned(&[500, 1], &[500, 1]).is_empty());
+    assert_eq!(learned(&[1, 500], &[500, 1]), ["policy/default/rule/1"]);
+    assert_eq!(learned(&[1, 500], &[1, 500, 501]), ["policy/default/rule/501"]);
+}
+
+#[test]
+fn federated_items_are_imported_with_the_revisions() {
+    let (mut backup, revisions) = (with_rules(&[1, 2]), "federation/rules_revision");
+    change(&mut backup, "policy/default/rule/2", |rule| rule["cfg_type"] = 4.into());
+    let mut live = with_rules(&[]);
+    change(&mut live, revisions, |value| *value = json!({"revisions": {"fed_network_rule": 7}}));
+    for (id, is_federated) in [(1, false), (2, true)] {
+        let part = part(&backup, &live, |key| key == format!("policy/default/rule/{id}"));
+        let reduced = part.reduced(&Vec::from_iter(&part.pieces), &live);
+        assert_eq!(reduced.pairs.contains_key(revisions), is_federated);
+    }
+}

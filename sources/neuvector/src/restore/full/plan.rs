@@ -131,6 +131,9 @@ pub(in super::super) async fn plan<'p>(
     if imports {
         warnings.extend(import_warnings(&input.backup.export, &found));
         warnings.extend(effect_warnings(&input.backup.export, &found));
+    } else if let LiveControllerState::State(live) = &found {
+        let side = ExportPair { wanted: &input.backup.export, found: live };
+        warnings.extend(notices::kept_learning(side, &mut input.opener.borrow_mut()));
     }
     lines.extend(keys);
     if matches!(found, LiveControllerState::State(_)) && !connection.have_webhooks(&pods).await {
@@ -493,9 +496,14 @@ fn import_warnings(wanted: &Export, found: &LiveControllerState) -> Vec<String> 
         _ => None,
     };
     let users = match (wanted.header.has("user"), found) {
-        (true, _) => {
+        (true, LiveControllerState::State(_)) => {
             Some("users, passwords and API keys are replaced with those in the backup".to_owned())
         }
+        (true, _) => Some(
+            "users, passwords and API keys are replaced with those in the backup. Any that were deleted \
+             after it become valid again; if there are later backups, `strongroom changes` lists them"
+                .to_owned(),
+        ),
         (false, LiveControllerState::Unseen | LiveControllerState::Unavailable) => Some(format!(
             "the backup has no users, so the `admin` password becomes the bootstrap password \
              followed by `{BOOTSTRAP_PASSWORD_SUFFIX}`"
