@@ -168,6 +168,7 @@ impl From<SnapshotAttemptError> for RestoreError {
                             unseal it if it is a sealed Vault";
                 return resumable(miss.code(), miss, step);
             }
+            Code::WrongCluster => "pass the address of each node with --vault-address",
             Code::NoSpace | Code::LocalIo => {
                 "set TMPDIR to a writable directory with enough space for an encrypted copy of \
                  the snapshot"

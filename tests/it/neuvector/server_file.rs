@@ -156,3 +156,26 @@ async fn neuvector_policy_export_is_matched_by_its_store_secret() {
     done.assert_refused("unknown", Code::WrongCluster, &["--neuvector-secret"]);
     restore(&neuvector, &file, &[&common, &["--neuvector-secret", text(&secret)]]).await.success();
 }
+
+#[tests::second_tier]
+async fn neuvector_plans_name_the_learned_rules_that_stay() {
+    let test = "neuvector_plans_name_the_learned_rules_that_stay";
+    let Some(neuvector) = NeuVector::install(test, InitialState::Example).await else { return };
+    let [files, secret] = ["volume", "secret.json"].map(|name| neuvector.directory().join(name));
+    let key = neuvector.key_file("own", "admin").await;
+    neuvector.controller().await.write_volume(&files);
+    std::fs::write(&secret, neuvector.server.get(STORE_SECRET).await.to_string()).expect("a file");
+    let rule =
+        serde_json::json!({"id": 10_001, "cfg_type": 1, "from": "external", "to": "quay-web"});
+    change(&neuvector, "policy/default/rule/10001", |value| value.clone_from(&rule)).await;
+    change(&neuvector, ORDER, |heads| heads.as_array_mut().expect("a list").push(rule.clone()))
+        .await;
+    let common =
+        ["--neuvector-key-file", text(&key), "--neuvector-secret", text(&secret), "--diff"];
+    for (selection, is_named) in
+        [(&[][..], true), (&["--include", "group/quay-web"], true), (&["--include", "user"], false)]
+    {
+        let plan = restore(&neuvector, &files, &[&common, selection]).await.success().json();
+        assert_eq!(plan["warnings"].to_string().contains("10001"), is_named, "{plan}");
+    }
+}

@@ -400,6 +400,7 @@ async fn vault_nested_groups_name_missing_members_and_are_undone_at_once() {
     assert_eq!(vault.call("GET", paths[0], Value::Null).await["data"]["group_ids"], json!([]));
     delete(paths[1]).await;
     let report = restore(&agent, backup, &["--to-vault", "--include", paths[1]]).await.success();
+    assert!(report.json()["warnings"].to_string().contains("devs (eng)"), "{report:?}");
     assert!(
         report.stdout.contains("rejoins these groups, and gains their policies: eng"),
         "{report:?}"

@@ -310,3 +310,29 @@ async fn openbao_migration_fails_exactly_where_its_plan_says() {
     restore(&agent, backup, &[&OVERWRITE[..], &role].concat()).await.success();
     assert_eq!(bao.call("GET", "auth/jwt/role/ci", Value::Null).await["data"]["token_ttl"], 0);
 }
+
+#[tests::second_tier]
+#[ignore = "needs OpenBao; see docs/proof.md"]
+async fn openbao_drill_through_one_address_restores_the_spare_and_only_the_spare() {
+    let test = "openbao drill";
+    let plan = VaultClusterOptions { nodes: 1, ..three_nodes() };
+    let Some((production, _fleet, agent)) = start(test, plan).await else { return };
+    let backup = back_up_complete(&agent).await;
+    production.put("legacy/new", json!({"is": "newer"})).await;
+    let spare = Vault::start(test, three_nodes()).await.expect("it started once");
+    spare.wait_for_all_voters().await;
+    until_true("the standbys are known", async || {
+        spare.call("GET", "sys/ha-status", Value::Null).await["nodes"].as_array().map(Vec::len)
+            == Some(3)
+    })
+    .await;
+    let (address, token) = (spare.address(spare.leader().await), spare.file("root", &spare.root));
+    let target = [&OVERWRITE[..], &["--into-other-vault", "--vault-address", &address]].concat();
+    let done =
+        restore(&agent, backup, &[&target[..], &["--vault-token-file", text(&token)]].concat())
+            .await;
+    assert_eq!(done.success().json()["report"]["nodes"], 3);
+    until_statuses(&spare, "legacy/db", &production.root, [200; 3]).await;
+    restore(&agent, backup, &target).await;
+    assert_eq!(production.get("legacy/new").await["is"], "newer");
+}

@@ -22,13 +22,17 @@ fn rule_kind(list: &str) -> String {
     }
 }
 
-/// Names the learned data that stays in force if a full restore imports nothing.
-pub(super) fn kept_learning(side: ExportPair<'_>, opener: &mut FieldDecryptor) -> Option<String> {
-    let keys = side.learned_differences(opener);
+/// Names the learned data that stays in force, because only a full import removes it.
+pub(super) fn kept_learning(
+    side: ExportPair<'_>,
+    opener: &mut FieldDecryptor,
+    is_selected: impl Fn(&String) -> bool,
+) -> Option<String> {
+    let keys = Vec::from_iter(side.learned_differences(opener).into_iter().filter(is_selected));
     (!keys.is_empty()).then(|| {
         format!(
-            "nothing is imported, so the rules and processes that NeuVector has learned since the backup \
-             stay in force, as does the order of learned rules. Review these items in the console: {}",
+            "the rules, ports and processes that NeuVector has learned since the backup stay in force, as \
+             does the order of learned rules. Review these items in the console: {}",
             first_names(&keys)
         )
     })

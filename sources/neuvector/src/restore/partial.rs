@@ -10,7 +10,7 @@ use backup::restore::{
 };
 use neuvector_format::{
     EncryptedField, Export, ExportPair, FieldDecryptError, FieldDecryptor, FieldEncryption,
-    InclusionReason, KeyComparison, PartialRestoreEntry, RuleOrder, endpoint,
+    InclusionReason, KeyComparison, PartialRestoreEntry, RuleOrder, endpoint, references,
 };
 use proto_types::Code;
 use source_http::{ServerPlanEntry, refusal};
@@ -262,6 +262,18 @@ impl PartialNeuVectorRestore<'_> {
         warnings.extend(orders.iter().flat_map(|it| notices::competing_rules(it, &after)));
         warnings.extend(due.iter().filter_map(|piece| notices::renumbered_rule(piece, live)));
         warnings.extend(notices::missing_dependencies([wanted, live, &after], &self.targets()));
+        let (targets, is_all) = (self.targets(), self.input.request.choice.include.is_empty());
+        let is_selected = |key: &String| {
+            is_all
+                || targets.contains(key)
+                || references(&after, key).iter().any(|it| targets.contains(it))
+        };
+        let side = ExportPair { wanted, found: &after };
+        warnings.extend(notices::kept_learning(
+            side,
+            &mut self.input.opener.borrow_mut(),
+            is_selected,
+        ));
         let keys = || due.iter().map(|piece| &piece.target);
         warnings.extend(notices::revived_credentials(ExportPair { wanted, found: live }, keys()));
         let (overwritten, created) = keys().cloned().partition(|key| live.pairs.contains_key(key));

@@ -35,6 +35,8 @@ const CONNECTION_ATTEMPTS_MAX: usize = 16;
 /// Number of `sys/leader` requests per connection, for load balancers that pick a node for each
 /// request.
 const LEADER_REQUESTS_MAX: usize = 6;
+/// How long a standby may take to learn of a commit.
+const REPLICATION_LAG_MAX: Duration = Duration::from_secs(5);
 
 /// The endpoints of a Vault cluster.
 #[derive(Clone, Default)]
@@ -48,6 +50,9 @@ pub(super) struct VaultEndpoints {
     /// Rotates the endpoint that is tried first. A leader that was paused can claim leadership
     /// indefinitely while it accepts no writes.
     turn: Arc<AtomicUsize>,
+    /// Whether a standby must prove that it replicates from the leader that it names. After a restore,
+    /// a node without a quorum names the leader in the snapshot, which may be production.
+    pub(super) verifies_leader: bool,
 }
 
 /// Response of `sys/seal-status`.
@@ -92,6 +97,8 @@ struct VaultLeaderStatus {
     active_time: String,
     leader_address: String,
     leader_cluster_address: String,
+    /// 0 if the node does not report it.
+    raft_committed_index: u64,
 }
 
 /// A reachable Vault node.
@@ -144,7 +151,7 @@ impl VaultEndpoints {
         };
         let service = cluster.and_then(|cluster| cluster.binding.service.clone());
         let namespace = cluster.map(|of| of.name.namespace.clone());
-        Self { endpoints, service, namespace, turn: Arc::default() }
+        Self { endpoints, service, namespace, turn: Arc::default(), verifies_leader: false }
     }
 
     /// Connects to a node. If that fails over TLS, retries with the Service name or the first
@@ -223,7 +230,7 @@ impl VaultEndpoints {
             if node.leader_status.is_self {
                 return Ok(node);
             }
-            let leader_status = node.leader_status;
+            let leader_status = node.leader_status.clone();
             if leader_status.leader_address.is_empty() {
                 return Err(SnapshotAttemptError::NotReady(format!(
                     "{} has no leader",
@@ -238,6 +245,9 @@ impl VaultEndpoints {
                 if let Some(active) =
                     self.ask_leader(&other).await.ok().filter(|of| of.leader_status.is_self)
                 {
+                    if self.verifies_leader {
+                        active.require_follower(&node).await?;
+                    }
                     return Ok(active);
                 }
             }
@@ -330,6 +340,29 @@ async fn leader_status_of(server: &ServerClient) -> Result<VaultLeaderStatus, Se
 }
 
 impl ActiveVaultNode {
+    /// Fails unless a standby's Raft log reaches this node's commit index, and does not exceed it.
+    async fn require_follower(&self, standby: &Self) -> Result<(), SnapshotAttemptError> {
+        let (began, mut index) = (Instant::now(), standby.leader_status.raft_committed_index);
+        while index > 0
+            && index < self.leader_status.raft_committed_index
+            && began.elapsed() < REPLICATION_LAG_MAX
+        {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            index = leader_status_of(&standby.server).await?.raft_committed_index;
+        }
+        let latest = leader_status_of(&self.server).await?.raft_committed_index;
+        if index == 0 || (self.leader_status.raft_committed_index..=latest).contains(&index) {
+            return Ok(());
+        }
+        let (standby, leader) =
+            (standby.server.address(), backup::text::escape::plain(self.server.address()));
+        let message = format!(
+            "{standby} names {leader} as its active node, but does not replicate from it, so that may \
+             be another cluster. Unseal the other nodes of its cluster, and pass the address of each"
+        );
+        Err(SnapshotAttemptError::Other(Code::WrongCluster, message))
+    }
+
     /// Returns the start of the node's leadership.
     pub(super) fn active_time(&self) -> &str {
         &self.leader_status.active_time

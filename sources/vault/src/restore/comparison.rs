@@ -124,5 +124,6 @@ pub(super) fn is_same_data(backup: &InspectedSnapshot, now: &InspectedSnapshot) 
         |of: &InspectedSnapshot| Vec::from_iter(of.damaged().iter().map(|it| it.key.clone()));
     (is_readable(backup) && is_readable(now) || data(backup) == data(now))
         && damaged(backup) == damaged(now)
+        && backup.outline.rotated_namespaces(&now.outline).next().is_none()
         && changes(backup, now).is_none_or(|changes| changes.is_empty())
 }

@@ -41,6 +41,8 @@ pub(super) struct PlannedConfigItem {
     pub(super) failure: Option<WriteFailure>,
     pub(super) item: ConfigItem,
     live: Option<LiveConfigItem>,
+    /// The groups that a recreated item rejoins.
+    pub(super) rejoined: Option<String>,
 }
 
 /// Returns a predicate that tests whether an item is selected by a pattern that names its kind.
@@ -411,7 +413,12 @@ impl PlannedConfigItem {
             }
             decided => decided?,
         };
-        Ok(Self { line, failure: None, item, live })
+        let mut rejoined = None;
+        if line.action == RestoreAction::Create {
+            let groups = client.former_groups().await?.into_iter();
+            rejoined = list(groups.filter(|it| client.is_same_group(&it.1)).map(|it| it.0));
+        }
+        Ok(Self { line, failure: None, item, live, rejoined })
     }
 
     fn client<'a>(&'a self, vault: &'a KvClient) -> ConfigItemClient<'a> {

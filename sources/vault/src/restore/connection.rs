@@ -258,6 +258,7 @@ async fn nodes(
         }
     }
     let mut nodes = VaultEndpoints::new(&vault.tls.apply_to(endpoint)?, &addresses, cluster);
+    nodes.verifies_leader = true;
     for endpoint in nodes.endpoints.iter_mut().filter(|_| vault.tls.ca.is_none()) {
         *endpoint = endpoint.clone().with_recorded_trust(&origin.vault).await;
     }

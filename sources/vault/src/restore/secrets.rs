@@ -228,6 +228,7 @@ pub(super) async fn plan<'p>(
     // standby is used only if the active node is unreachable and requests are forwarded to it.
     let server = match connection.nodes.active().await {
         Ok(active) => active.server,
+        Err(error) if error.code() == Code::WrongCluster => return Err(error.into()),
         Err(error) => match node.server.get("auth/token/lookup-self", None).await {
             Ok(answer) if !answer.status.is_redirection() => node.server,
             _ => return Err(error.into()),
@@ -562,7 +563,14 @@ impl TargetRestore for VaultSecretsRestore<'_> {
     }
 
     fn warnings(&self) -> Vec<String> {
-        self.warning.iter().chain(&self.unsearched).cloned().collect()
+        let rejoining = self
+            .config_items
+            .iter()
+            .filter_map(|one| Some(format!("{} ({})", one.line.path, one.rejoined.as_ref()?)));
+        let rejoining = list(rejoining).map(|all| {
+            format!("these items rejoin their backed-up groups, and gain their policies: {all}")
+        });
+        self.warning.iter().chain(&self.unsearched).cloned().chain(rejoining).collect()
     }
 
     fn logs_writes(&self) -> bool {

@@ -41,7 +41,10 @@ impl<'e> ExportPair<'e> {
     /// Returns the keys that differ only through learning, which is no reason to import.
     pub fn learned_differences(self, opener: &mut FieldDecryptor) -> Vec<String> {
         let effects = self.import_side_effects(opener).into_iter();
-        let learned = effects.filter(|(key, _)| cfg_type_of(&self.found.value(key)) == LEARNED);
+        let learned = effects.filter(|(key, _)| {
+            ["policy", "process_profile"].contains(&endpoint::split(key).0)
+                && cfg_type_of(&self.found.value(key)) == LEARNED
+        });
         let moved = order::moved_below_learned(self.wanted, self.found);
         moved.into_iter().chain(learned.map(|(key, _)| key.clone())).collect()
     }

@@ -133,7 +133,7 @@ pub(in super::super) async fn plan<'p>(
         warnings.extend(effect_warnings(&input.backup.export, &found));
     } else if let LiveControllerState::State(live) = &found {
         let side = ExportPair { wanted: &input.backup.export, found: live };
-        warnings.extend(notices::kept_learning(side, &mut input.opener.borrow_mut()));
+        warnings.extend(notices::kept_learning(side, &mut input.opener.borrow_mut(), |_| true));
     }
     lines.extend(keys);
     if matches!(found, LiveControllerState::State(_)) && !connection.have_webhooks(&pods).await {
@@ -501,7 +501,8 @@ fn import_warnings(wanted: &Export, found: &LiveControllerState) -> Vec<String> 
         }
         (true, _) => Some(
             "users, passwords and API keys are replaced with those in the backup. Any that were deleted \
-             after it become valid again; if there are later backups, `strongroom changes` lists them"
+             after it become valid again, and newer rules are lost. If there are later backups, even failed \
+             ones, list their changes with `strongroom changes`, and restore newer items with --include"
                 .to_owned(),
         ),
         (false, LiveControllerState::Unseen | LiveControllerState::Unavailable) => Some(format!(

@@ -148,8 +148,8 @@ impl VaultOutline {
         let barrier = NamespaceBarriers::unseal(&self.core, barrier, keys)?;
         let mut reading =
             VaultCatalogBuilder::new(mounts::read(&self.core, &barrier)?, archive.taken);
-        reading.inventory = with_inventory
-            .then(|| VaultInventory::new(&barrier.namespaces, &self.core, archive.taken));
+        reading.inventory =
+            with_inventory.then(|| VaultInventory::new(&barrier.namespaces, archive.taken));
         if !with_inventory {
             reading.catalog.tokens =
                 VaultTokens::only(keys.root_token.as_ref().map_or("", |it| it));

@@ -11,7 +11,7 @@ use super::config_item::ConfigItemKind;
 use super::mounts::{self, VaultMount, split_namespace};
 use super::namespaces::Namespace;
 use super::{roles, tokens};
-use crate::core_entries::{AUDIT_TABLES, ROOT_KEY, is_canary, is_setting};
+use crate::core_entries::{AUDIT_TABLES, is_canary, is_setting};
 use crate::{ContentFingerprint, fingerprint_parts};
 
 /// Storage folders whose API path differs: engine, storage folder, API folder.
@@ -84,11 +84,6 @@ pub struct InventoryItem {
     revives: Option<(RestoreEffect, RevivedCredential)>,
 }
 
-impl InventoryItem {
-    /// The path, within a namespace that has its own seal, of the item that changes with its keys.
-    pub const UNSEAL_KEYS: &str = "sys/unseal-keys";
-}
-
 /// A credential that was revoked or used up after a snapshot, and that restoring it makes valid again.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
 pub struct RevivedCredential {
@@ -141,22 +136,11 @@ fn json_without(plain: &[u8], fields: &[&str]) -> Option<Vec<u8>> {
 }
 
 impl VaultInventory {
-    pub(super) fn new(
-        namespaces: &[Namespace],
-        core: &BTreeMap<String, Vec<u8>>,
-        taken: u64,
-    ) -> Self {
+    pub(super) fn new(namespaces: &[Namespace], taken: u64) -> Self {
         let mut inventory = Self { taken, ..Self::default() };
         for Namespace { uuid, path, .. } in namespaces {
             inventory.namespaces.insert(format!("namespaces/{uuid}/"), path.clone());
             inventory.add(path.clone(), "namespace", &[]);
-            if let Some(root_key) = core.get(&format!("namespaces/{uuid}/{ROOT_KEY}")) {
-                inventory.add(
-                    format!("{path}{}", InventoryItem::UNSEAL_KEYS),
-                    "unseal keys",
-                    root_key,
-                );
-            }
         }
         inventory
     }
@@ -262,6 +246,11 @@ impl VaultInventory {
         }
     }
 
+    /// Returns the path of the namespace with this storage prefix.
+    pub fn namespace_path(&self, prefix: &str) -> Option<&str> {
+        self.namespaces.get(prefix).map(String::as_str)
+    }
+
     /// Returns the fingerprint of the item at `path`.
     pub fn mark(&self, path: &str) -> Option<ContentFingerprint> {
         self.items.get(path).map(|item| item.mark)
@@ -321,7 +310,7 @@ mod tests {
 
     /// Builds an inventory from engine types, entry names and values.
     fn inventory(entries: &[(&str, &str, &str)]) -> VaultInventory {
-        let mut inventory = VaultInventory::new(&[], &BTreeMap::new(), 1_800_000_000);
+        let mut inventory = VaultInventory::new(&[], 1_800_000_000);
         for (engine, name, value) in entries {
             let mount = json!({
                 "path": format!("{engine}/"), "type": engine, "description": "", "namespace": "",

@@ -149,6 +149,17 @@ impl VaultOutline {
         self.core.keys().any(|key| key.starts_with("core/mounts/"))
     }
 
+    /// Returns the storage prefixes of the namespaces whose own keys were rotated between two snapshots.
+    pub fn rotated_namespaces<'o>(&'o self, other: &'o Self) -> impl Iterator<Item = &'o str> {
+        let differing = self
+            .core
+            .iter()
+            .filter(|(key, value)| other.core.get(*key).is_some_and(|it| it != *value));
+        differing
+            .filter_map(|(key, _)| key.strip_suffix(ROOT_KEY))
+            .filter(|prefix| !prefix.is_empty())
+    }
+
     /// Returns the generation, abbreviated for display.
     pub fn short_generation(&self) -> &str {
         &self.generation[..12]

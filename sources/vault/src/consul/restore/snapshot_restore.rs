@@ -147,11 +147,12 @@ pub(super) async fn plan(
     let mut backup = IndexedConsulSnapshot::of(snapshot).await.map_err(unusable_snapshot)?;
     let primary = primary_datacenter(&consul).await;
     // Taking and restoring a snapshot require the same permission.
-    let mut before = match take_live_snapshot(&consul, consul.token.as_ref()).await {
+    let before = take_live_snapshot(&consul, consul.token.as_ref()).await;
+    if let (Err(_), Some(primary)) = (&before, &primary) {
+        require_primary(&consul, primary).await?;
+    }
+    let mut before = match before {
         Err(miss) if miss.code() == Code::PermissionDenied => {
-            if let Some(primary) = &primary {
-                require_primary(&consul, primary).await?;
-            }
             return Err(forbidden("take and restore snapshots"));
         }
         before => before?,
@@ -400,7 +401,8 @@ impl TargetRestore for ConsulSnapshotRestore<'_> {
                 ServerPlanEntry::new(path, "object", RestoreAction::Create, "")
                     .report_with(ItemOutcome::Failed, error)
             }));
-            let resync = FailureReason::Unverified.with_step(RESYNC);
+            // A comparison with the backup would not show whether they match the primary.
+            let resync = FailureReason::Unrestorable.with_step(RESYNC);
             report.items.extend(self.replicated.iter().map(|path| {
                 ServerPlanEntry::new(path, "object", RestoreAction::Overwrite, "")
                     .report_with(

@@ -23,6 +23,7 @@ use crate::restore::private_file::PendingKeyFile;
 const UNSEAL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long nodes with `retry_join` take to join. They try every two seconds.
 const RETRY_JOIN_DELAY: Duration = Duration::from_secs(3);
+const ELECTION_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// How long to wait after an upload. Vault pauses for five seconds after it loads a snapshot.
 const POST_UPLOAD_DELAY: Duration = Duration::from_secs(8);
 
@@ -79,6 +80,15 @@ impl FullVaultRestore<'_> {
             Ok(canary) => canary,
             Err(error) => return Err(self.fail_before_upload(error.into()).await),
         };
+        // The canary has advanced the Raft log, which an idle node of another cluster cannot match.
+        if let Err(error) = self.connection.nodes.active().await
+            && error.code() == Code::WrongCluster
+        {
+            if let Some(canary) = canary {
+                canary.remove(false).await;
+            }
+            return Err(self.fail_before_upload(error.into()).await);
+        }
         let marker = self.mark_standbys(&active.server, token).await;
         let mut sent = Err(ServerError::Config("no snapshot endpoint is available".to_owned()));
         for path in paths {
@@ -133,6 +143,43 @@ impl FullVaultRestore<'_> {
                 "pass the address of each node with --vault-address",
             )
         })
+    }
+
+    /// Adds the members whose addresses were not given, because they seal themselves when the unseal
+    /// keys change, and the cluster needs them for a quorum.
+    pub(super) async fn include_all_members(&mut self) {
+        let InitialVaultState::Serving(serving) = &self.start else { return };
+        if serving.changes_keys && self.nodes.len() < serving.now.members() {
+            let members = serving.now.members();
+            let all = ClusterNodes::discover(
+                &self.connection.nodes,
+                &self.nodes,
+                members,
+                &serving.token,
+            )
+            .await;
+            if all.reachable.len() > self.nodes.len() {
+                self.nodes = all.reachable;
+            }
+        }
+    }
+
+    /// Waits while the nodes name a leader that is not theirs, as they do until their first election.
+    pub(super) async fn wait_for_own_leader(
+        &self,
+        progress: &dyn Progress,
+    ) -> Result<(), RestoreError> {
+        let began = Instant::now();
+        while let Err(error) = self.connection.nodes.active().await
+            && error.code() == Code::WrongCluster
+        {
+            if began.elapsed() > SETTLE_TIMEOUT {
+                return Err(error.into());
+            }
+            progress.on_wait(&format!("for Vault to elect a leader: {error}"));
+            tokio::time::sleep(ELECTION_POLL_INTERVAL).await;
+        }
+        Ok(())
     }
 
     /// Adds the marker if OpenBao has running standbys.

@@ -246,6 +246,7 @@ impl TargetRestore for FullVaultRestore<'_> {
             {
                 self.wait_for_voters(&serving.token, progress).await;
             }
+            self.include_all_members().await;
             self.is_untouched = false;
             if let (Some(cluster), Some(secret)) = (&self.connection.cluster, &self.secret)
                 && secret.action.writes()
@@ -280,6 +281,7 @@ impl TargetRestore for FullVaultRestore<'_> {
             let restarted =
                 nodes::wait_until_serving(&mut self.nodes, &[&self.keys], &wait).await?;
             self.needs_restart.retain(|address| !restarted.contains(address));
+            self.wait_for_own_leader(progress).await?;
             // The temporary keys no longer unseal anything.
             let _ = std::fs::remove_file(&self.first_keys);
             Ok(())

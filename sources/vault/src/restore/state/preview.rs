@@ -3,7 +3,7 @@
 use backup::restore::{ExtraItem, RestoreAction};
 use backup::text::escape::plain;
 use proto_types::count;
-use vault_format::vault::{InventoryChange, InventoryItem, RestoreEffect};
+use vault_format::vault::{InventoryChange, RestoreEffect};
 
 use super::{FullVaultRestore, InitialVaultState, list};
 use crate::restore::comparison;
@@ -63,10 +63,10 @@ impl FullVaultRestore<'_> {
 
     /// Returns a warning if the restore reverts a rotation of a namespace's keys.
     pub(super) fn namespace_keys_warning(&self) -> Option<String> {
-        let changes = self.changes();
-        let reverted = changes.iter().filter(|change| change.effect == RestoreEffect::Overwrite);
+        let inventory = self.backup.opened.as_ref().map(|opened| &opened.inventory);
+        let rotated = self.backup.outline.rotated_namespaces(&self.live()?.outline);
         let namespaces =
-            list(reverted.filter_map(|it| it.path.strip_suffix(InventoryItem::UNSEAL_KEYS)))?;
+            list(rotated.map(|it| inventory.and_then(|all| all.namespace_path(it)).unwrap_or(it)))?;
         Some(format!(
             "the restore reverts a key rotation of these namespaces, which keep running, but need their \
              unseal keys from the time of the snapshot after the next restart: {namespaces}. Make sure \

@@ -98,7 +98,7 @@ impl ServiceCheck<'_> {
                     report.add(
                         ProblemKind::Standby,
                         address,
-                        format!("{may_be_stale}, and was not checked: {cause}"),
+                        format!("{may_be_stale}, and was not checked, so --diff cannot confirm its restart either: {cause}"),
                     );
                 }
             }
