@@ -268,18 +268,20 @@ async fn vault_restore_never_follows_a_standby_to_another_cluster() {
     production.put("secret/first", json!({"is": "newer"})).await;
     // A restored spare without a quorum has production's cluster ID, and names its leader.
     let status = production.seal_status(0).await.expect("it answers").to_string();
-    for index in [1, 1_000_000] {
-        let leader =
-            json!({"leader_address": production.address(0), "raft_committed_index": index});
-        let (port, status) = (Port::reserve(), status.clone());
-        let _spare = http_helpers::serve(&port, move |request| {
-            let is_leader = request.uri().path() == "/v1/sys/leader";
-            let body = if is_leader { leader.to_string() } else { status.clone() };
-            std::future::ready(Some(http_helpers::complete_response(200, body)))
-        })
-        .await;
-        let target = ["--vault-address", &format!("http://{}", port.address())];
-        for selection in [&["--include", "secret/first"][..], &[]] {
+    for selection in [&["--include", "secret/first"][..], &[]] {
+        let own =
+            production.call("GET", "sys/leader", Value::Null).await["raft_committed_index"].take();
+        for index in [own, json!(1), json!(1_000_000)] {
+            let leader =
+                json!({"leader_address": production.address(0), "raft_committed_index": index});
+            let (port, status) = (Port::reserve(), status.clone());
+            let _spare = http_helpers::serve(&port, move |request| {
+                let is_leader = request.uri().path() == "/v1/sys/leader";
+                let body = if is_leader { leader.to_string() } else { status.clone() };
+                std::future::ready(Some(http_helpers::complete_response(200, body)))
+            })
+            .await;
+            let target = ["--vault-address", &format!("http://{}", port.address())];
             let done =
                 restore(&agent, backup, &[&OVERWRITE[..], &target, selection].concat()).await;
             done.assert_refused("a spare", Code::WrongCluster, &["does not replicate from it"]);

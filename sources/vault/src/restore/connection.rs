@@ -10,7 +10,7 @@ use source_http::{
 use source_kubernetes::{ApiFailure, KubeApi};
 use vault_format::vault::{SealKey, UnsealKeySet, VaultOutline};
 
-use super::super::api::{VaultEndpoints, VaultSealStatus};
+use super::super::api::{Canary, VaultEndpoints, VaultSealStatus};
 use super::super::cluster::VaultKubernetesAccess;
 use super::super::key_file::KeyFile;
 use super::VaultTarget;
@@ -169,6 +169,22 @@ impl VaultConnection {
         let remedy =
             "use a different token, or omit it to use the root token stored with the unseal keys";
         Err(refusal(Code::PermissionDenied, message, remedy).unchanged().with_flags())
+    }
+
+    /// Fails if `leader` was named by a standby that does not replicate a new write from it. Two idle
+    /// clusters can have the same commit index.
+    pub(super) async fn confirm_leader(
+        &self,
+        leader: &ServerClient,
+        token: &Token,
+    ) -> Result<(), RestoreError> {
+        if self.nodes.endpoints.iter().any(|given| given.address == leader.address()) {
+            return Ok(());
+        }
+        let Ok(Some(canary)) = Canary::write(leader, token).await else { return Ok(()) };
+        let error = self.nodes.active().await.err().filter(|it| it.code() == Code::WrongCluster);
+        canary.remove(false).await;
+        error.map_or(Ok(()), |error| Err(error.into()))
     }
 
     pub(super) fn is_service(&self, endpoint: &ServerEndpoint) -> bool {

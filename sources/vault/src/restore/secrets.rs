@@ -640,6 +640,9 @@ impl TargetRestore for VaultSecretsRestore<'_> {
 
     fn apply<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, ()> {
         Box::pin(async move {
+            if self.all_lines().any(|line| line.action.writes()) {
+                self.connection.confirm_leader(&self.kv.server, &self.kv.token).await?;
+            }
             for (line, failure) in self.lines.iter_mut().filter(|(line, _)| line.action.writes()) {
                 for mount in self.mounts.iter().filter(|mount| mount.path == line.path) {
                     run.writes.begin(line.path.as_bytes());

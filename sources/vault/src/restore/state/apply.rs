@@ -76,19 +76,14 @@ impl FullVaultRestore<'_> {
             Ok(active) => active,
             Err(error) => return Err(self.fail_before_upload(error).await),
         };
+        if let Err(error) = self.connection.confirm_leader(&active.server, token).await {
+            return Err(self.fail_before_upload(error).await);
+        }
         let canary = match Canary::write(&active.server, token).await {
             Ok(canary) => canary,
             Err(error) => return Err(self.fail_before_upload(error.into()).await),
         };
-        // The canary has advanced the Raft log, which an idle node of another cluster cannot match.
-        if let Err(error) = self.connection.nodes.active().await
-            && error.code() == Code::WrongCluster
-        {
-            if let Some(canary) = canary {
-                canary.remove(false).await;
-            }
-            return Err(self.fail_before_upload(error.into()).await);
-        }
+
         let marker = self.mark_standbys(&active.server, token).await;
         let mut sent = Err(ServerError::Config("no snapshot endpoint is available".to_owned()));
         for path in paths {
