@@ -22,9 +22,11 @@ use crate::error::ApiError;
 /// The DNS suffix of all identities.
 pub(crate) const SUFFIX: &str = "strongroom.internal";
 
-/// A user's role. Roles are ordered, and each includes the permissions of the previous ones.
+/// A user's role. From `Viewer` on, each includes the permissions of the previous ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
+    /// Can make only a list of calls. It sorts first, so that it never passes for another role.
+    Automation,
     /// Has read-only access.
     Viewer,
     /// Can back up, restore and scrub.
@@ -37,6 +39,7 @@ impl Role {
     /// Returns the role's name as used in certificates and messages.
     pub const fn as_str(self) -> &'static str {
         match self {
+            Self::Automation => "automation",
             Self::Viewer => "viewer",
             Self::Operator => "operator",
             Self::Admin => "admin",
@@ -145,7 +148,7 @@ impl Identity {
             [node, "coordinator", fleet] => (Principal::Coordinator(node.parse().ok()?), fleet),
             [cluster, "agent", fleet] => (Principal::Agent(cluster.parse().ok()?), fleet),
             [name, role, label, fleet] => {
-                let role = [Role::Viewer, Role::Operator, Role::Admin]
+                let role = [Role::Automation, Role::Viewer, Role::Operator, Role::Admin]
                     .into_iter()
                     .find(|known| known.as_str() == *role)?;
                 let user = Principal::User { name: (*name).to_owned(), role };

@@ -32,6 +32,7 @@ pub mod web_client;
 
 pub use error::{ApiError, detail, os_error_number};
 pub use proto_macros::boxed;
+pub use unary::EncodedRequest;
 
 /// Generated messages, clients and servers of `strongroom.v1`.
 pub mod v1 {
@@ -41,6 +42,9 @@ pub mod v1 {
     /// The encoded file descriptor set, for gRPC reflection.
     pub const DESCRIPTOR_SET: &[u8] =
         include_bytes!(concat!(env!("OUT_DIR"), "/strongroom_descriptor.bin"));
+
+    /// The encoded descriptors of the `google.rpc` messages in the details of errors.
+    pub const ERROR_DESCRIPTOR_SET: &[u8] = tonic_types::pb::FILE_DESCRIPTOR_SET;
 }
 
 impl From<proto_types::Severity> for v1::Severity {

@@ -2,6 +2,7 @@
 //! once instead of for each method. `build.rs` makes the generated code use this module.
 
 use bytes::{Buf, Bytes};
+use prost::encoding::{DecodeContext, decode_key, skip_field};
 use prost::{DecodeError, EncodeError, Message};
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::server::UnaryService;
@@ -83,6 +84,27 @@ pub(crate) fn decode_response<M: Message + Default>(
     }
 }
 
+/// The message of a unary request as it was received. It is in the request's extensions.
+#[derive(Debug, Clone, Default)]
+pub struct EncodedRequest(Bytes);
+
+impl EncodedRequest {
+    /// Returns the encoded fields, sorted, because clients encode the entries of a map in any order.
+    pub fn sorted_fields(&self) -> Vec<&[u8]> {
+        let (mut fields, mut rest) = (Vec::new(), &self.0[..]);
+        loop {
+            let start = rest;
+            let skipped = decode_key(&mut rest)
+                .and_then(|(tag, kind)| skip_field(kind, tag, &mut rest, DecodeContext::default()));
+            if skipped.is_err() {
+                fields.sort_unstable();
+                return fields;
+            }
+            fields.push(&start[..start.len() - rest.len()]);
+        }
+    }
+}
+
 type Reply<M> = BoxFuture<'static, Result<Response<M>, Status>>;
 
 /// A server's handler of any unary method.
@@ -93,7 +115,8 @@ impl UntypedMethod {
         mut method: impl UnaryService<Q, Response = A, Future = Reply<A>> + Send + 'static,
     ) -> Self {
         Self(Box::new(move |request| {
-            let (metadata, extensions, bytes) = request.into_parts();
+            let (metadata, mut extensions, bytes) = request.into_parts();
+            extensions.insert(EncodedRequest(bytes.clone()));
             match Q::decode(bytes) {
                 Ok(message) => {
                     erase_reply(method.call(Request::from_parts(metadata, extensions, message)))

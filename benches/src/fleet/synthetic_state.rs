@@ -116,6 +116,7 @@ fn commit_unchanged_backups(
                 let command = statement(state, id, cluster, &opened.state_dir)?;
                 let request = Request {
                     session: None,
+                    digest: 0,
                     time: state.log_time(),
                     sender: Some(AuditSender {
                         actor: Actor::Agent(cluster),

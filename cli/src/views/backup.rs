@@ -148,6 +148,7 @@ pub(crate) fn hold_rows(views: &[HoldView], zone: &TimeZone) -> String {
             view.point.clone(),
             match &view.finding {
                 Some(kind) => format!("the finding {kind} is cleared"),
+                None if view.releasable => super::local(&view.until, zone) + ", or its release",
                 None => super::local(&view.until, zone),
             },
             view.by.clone().unwrap_or_default(),

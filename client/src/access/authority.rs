@@ -144,7 +144,7 @@ impl Client {
                 encrypted,
             )
         };
-        let next: IntermediateCa = next.with_link(&link, &before)?;
+        let next: IntermediateCa = present.bridge(next.with_link(&link, &before)?, now, random)?;
         let request = v1::SucceedAuthorityRequest {
             write_id: Some(self.next_write_id()),
             authority_pem: next.chain().to_owned(),

@@ -29,7 +29,7 @@ pub fn apply(state: &mut State, request: &Request, log: &LogContext<'_>) -> Appl
     let baseline = NotificationBaseline::of(state);
     audit::flush_due_refusals(state, &mut context);
     let mut is_executed = false;
-    let outcome = sessions::execute_once(state, &mut context, request.session, |state, context| {
+    let outcome = sessions::execute_once(state, &mut context, request, |state, context| {
         is_executed = true;
         let outcome = execute(state, context, request).unwrap_or_else(Outcome::Refused);
         audit::record(state, context, request, &outcome);
@@ -119,7 +119,8 @@ fn execute(
         Command::DecideChange(command) => pending_changes::decide(state, context, sender, *command),
         Command::PerformChange(command) => pending_changes::perform(state, context, *command),
         Command::SetChangeDelay(command) => pending_changes::set_delay(state, *command),
-        Command::HoldBackup(command) => holds::hold(state, context, sender, *command),
+        Command::HoldBackup(command) => holds::hold(state, context, sender, *command, false),
+        Command::SetReleasableHold(command) => holds::hold(state, context, sender, *command, true),
         Command::SetPolicies(command) => policies::set_policies(state, context, sender, command),
         Command::SetLabels(command) => policies::set_labels(state, context, sender, command),
         Command::RemoveBackups(command) => pruning::remove(state, context, command),

@@ -4,9 +4,9 @@
 use proto_types::Level;
 
 use crate::levels::{
-    ACCESS_REVIEW_LEVEL, BUCKET_CHECKS_LEVEL, CATALOG_LEVEL, LOSS_LEVEL, NOTIFICATIONS_LEVEL,
-    OFFBOARDING_LEVEL, PROTECTION_LEVEL, RECOVERY_LEVEL, SEPARATE_HOLDS_LEVEL, SNAPSHOT_KEYS_LEVEL,
-    SSO_LEVEL,
+    ACCESS_REVIEW_LEVEL, AUTOMATION_LEVEL, BUCKET_CHECKS_LEVEL, CATALOG_LEVEL, LOSS_LEVEL,
+    NOTIFICATIONS_LEVEL, OFFBOARDING_LEVEL, PROTECTION_LEVEL, RECOVERY_LEVEL, SEPARATE_HOLDS_LEVEL,
+    SNAPSHOT_KEYS_LEVEL, SSO_LEVEL,
 };
 use crate::model::AuditLog;
 
@@ -48,6 +48,7 @@ guarantees! {
     GRANT_CHECKS = OFFBOARDING_LEVEL, None, "outdated and unsigned grants are not reported";
     SEPARATE_HOLDS = SEPARATE_HOLDS_LEVEL, None,
         "clearing a loss also releases the cluster's largest recent backup";
+    WRITE_IDS = AUTOMATION_LEVEL, None, "a gRPC write that reuses a write_id is skipped without an error";
 }
 
 impl Guarantee {

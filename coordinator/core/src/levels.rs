@@ -88,3 +88,7 @@ pub const OFFBOARDING_LEVEL: Level = Level::new(10);
 /// From this level on, clearing a loss releases only its own hold, and a routine loss that becomes
 /// significant counts toward the limit of those.
 pub(crate) const SEPARATE_HOLDS_LEVEL: Level = Level::new(11);
+
+/// From this level on, there are the automation role and releasable holds, and a session remembers
+/// which request each result belongs to.
+pub const AUTOMATION_LEVEL: Level = Level::new(11);

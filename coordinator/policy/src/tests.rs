@@ -193,7 +193,7 @@ fn a_test_that_fails_refuses_the_file() {
     let log = LogContext { index: LogIndex::new(1), voters: &voters };
     let mut run = |command| {
         let time = LogTime::from_millis(1_795_219_200_000);
-        let request = Request { session: None, time, sender: None, command };
+        let request = Request { session: None, digest: 0, time, sender: None, command };
         assert!(apply(&mut state, &request, &log).outcome.refusal().is_none());
     };
     let recovery = RecoveryPublicKey { hpke: [1; 32], signing: [2; 32] };

@@ -24,7 +24,8 @@ fn state_with_audit_entries(
             0 => (Command::RaiseLevel(RaiseLevel { to: Level::new(2) }), None),
             _ => (Command::ConfirmTime(ConfirmTime), Some(sender.clone())),
         };
-        let request = Request { session: None, time: LogTime::from_millis(9), sender, command };
+        let request =
+            Request { session: None, digest: 0, time: LogTime::from_millis(9), sender, command };
         let log = LogContext { index: LogIndex::new(index + 2), voters: &voters };
         for event in apply(&mut state, &request, &log).events {
             if let Event::AuditSegmentClosed { segment } = event {

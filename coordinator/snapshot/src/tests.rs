@@ -18,7 +18,8 @@ pub(super) fn state() -> State {
         name: "home".to_owned(),
         recovery: RecoveryPublicKey { hpke: [1; 32], signing: [2; 32] },
     });
-    let request = Request { session: None, time: LogTime::from_millis(5), sender: None, command };
+    let request =
+        Request { session: None, digest: 0, time: LogTime::from_millis(5), sender: None, command };
     let voters = Voters::default();
     let log = LogContext { index: LogIndex::new(1), voters: &voters };
     assert!(apply(&mut state, &request, &log).outcome.refusal().is_none());
@@ -334,7 +335,8 @@ fn snapshot_file_may_omit_only_lost_bundles() {
         location: LogIndex::new(0),
     });
     let voters = Voters::of([NodeId::new(1)].into());
-    let request = Request { session: None, time: LogTime::from_millis(9), sender: None, command };
+    let request =
+        Request { session: None, digest: 0, time: LogTime::from_millis(9), sender: None, command };
     let log = LogContext { index: LogIndex::new(100), voters: &voters };
     assert!(apply(&mut held, &request, &log).outcome.refusal().is_none());
     let mut encoded = Vec::new();

@@ -101,6 +101,7 @@ pub(crate) async fn record_refusals(env: &Env, raft: &RaftNode, refusals: &Refus
             };
             let request = Request {
                 session: None,
+                digest: 0,
                 time: LogTime::ZERO,
                 sender: Some(sender.clone()),
                 command: Command::RecordEvent(Box::new(command)),

@@ -18,7 +18,8 @@ const YEAR_MS: u64 = EXPIRY_WARNING_MS;
 pub(crate) fn run_at(state: &mut State, now: LogTime, command: Command) {
     let voters = Voters::of([proto_types::NodeId::new(1)].into());
     let log = LogContext { index: LogIndex::new(1), voters: &voters };
-    let applied = apply(state, &Request { session: None, time: now, sender: None, command }, &log);
+    let applied =
+        apply(state, &Request { session: None, digest: 0, time: now, sender: None, command }, &log);
     assert!(applied.outcome.refusal().is_none(), "{:?}", applied.outcome);
 }
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use coordinator_core::finding_kinds::{GRANT_MISMATCH, GRANT_UNSIGNED, NEW_SIGNING_KEY};
 use coordinator_core::{
-    Cluster, Command, FindingHandle, OFFBOARDING_LEVEL, PrincipalId, State, UserRole,
+    Cluster, Command, FindingHandle, Labels, OFFBOARDING_LEVEL, PrincipalId, State, UserRole,
 };
 use proto::label_selector::LabelSelector;
 use proto_types::LogTime;
@@ -36,6 +36,16 @@ fn first_names<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
     }
 }
 
+/// Returns a test for whether one of a grant's selectors matches a cluster's labels.
+pub(super) fn grant_matcher(grant: &Grant) -> impl Fn(&Labels) -> bool {
+    let parse = |text: &String| match text.is_empty() {
+        true => Some(LabelSelector::default()),
+        false => text.parse().ok(),
+    };
+    let selectors: Vec<LabelSelector> = grant.selectors.iter().filter_map(parse).collect();
+    move |labels| selectors.iter().any(|of| of.matches(|key| labels.get(key)))
+}
+
 /// Returns the problem with a user's grant, or else the clusters that it lacks.
 fn check_grant<'s>(
     state: &'s State,
@@ -62,14 +72,9 @@ fn check_grant<'s>(
         "" => {}
         names => return problem(&format!("can decrypt clusters outside their limit: {names}")),
     }
-    let parse = |text: &String| match text.is_empty() {
-        true => Some(LabelSelector::default()),
-        false => text.parse().ok(),
-    };
-    let selectors: Vec<LabelSelector> = grant.selectors.iter().filter_map(parse).collect();
-    let is_wanted = |it: &Cluster| selectors.iter().any(|of| of.matches(|key| it.labels.get(key)));
+    let is_wanted = grant_matcher(grant);
     let is_unsigned = |cluster: &Cluster| match set.leaves_of(cluster.id) {
-        [] => is_wanted(cluster),
+        [] => is_wanted(&cluster.labels),
         // An unapproved key has its own finding, and must not be signed yet.
         leaves => {
             leaves.iter().all(|leaf| leaf.signing_key != cluster.signing_key)

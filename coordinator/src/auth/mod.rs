@@ -3,6 +3,7 @@
 
 pub(crate) mod access_review;
 pub(crate) mod authority;
+pub(crate) mod automation;
 pub(crate) mod ca_rotation;
 pub(crate) mod certificates;
 mod first_admin;
@@ -228,6 +229,7 @@ impl Caller {
             Principal::User { name, role } => Actor::User {
                 name: name.clone(),
                 role: match role {
+                    Role::Automation => UserRole::Automation,
                     Role::Viewer => UserRole::Viewer,
                     Role::Operator => UserRole::Operator,
                     Role::Admin => UserRole::Admin,
@@ -277,6 +279,8 @@ impl Caller {
     fn require_role(&self, what: &str, least: Role) -> Result<(), ApiError> {
         match &self.party {
             Principal::User { role, .. } if *role >= least => Ok(()),
+            // Only the methods in `automation::METHODS` get this far.
+            _ if self.is_automation() && least < Role::Admin => Ok(()),
             Principal::User { .. } | Principal::Agent(_) | Principal::Coordinator(_) => {
                 Err(self.refuse(what, &format!("the role {}", least.as_str())))
             }

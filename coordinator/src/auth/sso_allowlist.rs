@@ -1,4 +1,4 @@
-//! The allowlist of admin actions for SSO users.
+//! The allowlists of admin actions for SSO users and for the automation role.
 //!
 //! An SSO user may do whatever the viewer and operator roles allow. An action that requires the admin
 //! role is refused unless it is listed here, because the provider's administrators can make anyone
@@ -11,7 +11,7 @@ use proto_types::is_sso_user_name;
 
 use super::Caller;
 
-/// An admin action that is open to SSO admins, at least for some requests.
+/// An admin action that is open to SSO admins or to automation, at least for some requests.
 #[derive(Clone, Copy)]
 pub(crate) enum AdminAction<'a> {
     CreateToken(&'a v1::CreateEnrolTokenRequest),
@@ -27,6 +27,16 @@ pub(crate) enum AdminAction<'a> {
 }
 
 impl AdminAction<'_> {
+    /// `super::automation` has the rules that depend on the state.
+    fn is_open_to_automation(self) -> bool {
+        match self {
+            Self::CreateToken(it) => !it.cluster.is_empty() && it.operator.is_empty() && !it.again,
+            Self::Revoke(request, _) => request.operator.is_empty(),
+            Self::LabelCluster => true,
+            _ => false,
+        }
+    }
+
     fn is_open_to_sso(self) -> bool {
         match self {
             // Enrolling a cluster again would replace its agent.
@@ -47,8 +57,11 @@ impl AdminAction<'_> {
 }
 
 impl Caller {
-    /// Requires an admin, who may be an SSO user if the allowlist permits the action.
+    /// Requires an admin, unless an allowlist opens the action to an SSO admin or to automation.
     pub(crate) fn admin(&self, what: &str, action: AdminAction<'_>) -> Result<(), ApiError> {
+        if self.is_automation() && action.is_open_to_automation() {
+            return Ok(());
+        }
         match action.is_open_to_sso() {
             true => self.require_role(what, Role::Admin),
             false => self.require_user(what, Role::Admin),

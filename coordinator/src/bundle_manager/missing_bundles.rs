@@ -129,8 +129,13 @@ mod tests {
     use super::*;
 
     fn run(state: &mut State, command: Command) {
-        let request =
-            Request { session: None, time: LogTime::from_millis(5), sender: None, command };
+        let request = Request {
+            session: None,
+            digest: 0,
+            time: LogTime::from_millis(5),
+            sender: None,
+            command,
+        };
         let voters = Voters::default();
         let log = LogContext { index: LogIndex::new(1), voters: &voters };
         let outcome = apply(state, &request, &log).outcome;

@@ -33,7 +33,7 @@ impl EnforcedFleet {
         self.index += 1;
         let voters = Voters::of([NodeId::new(1)].into());
         let log = LogContext { index: LogIndex::new(self.index), voters: &voters };
-        let request = Request { session: None, time, sender, command };
+        let request = Request { session: None, digest: 0, time, sender, command };
         assert_eq!(apply(&mut self.state, &request, &log).outcome.refusal(), None);
     }
 

@@ -38,7 +38,7 @@ pub(crate) fn single_voter_entries(
         let sender = AuditSender { actor, certificate: None, via: this };
         let is_audited = command.level() >= Level::new(2);
         let sender = is_audited.then_some(sender);
-        let request = Request { session: None, time: now, sender, command };
+        let request = Request { session: None, digest: 0, time: now, sender, command };
         let bytes = Bytes::from(codec::encode_request(&request));
         EntryPayload::Normal(CommandBytes::new(bytes))
     });

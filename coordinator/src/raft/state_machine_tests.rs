@@ -81,7 +81,7 @@ fn commit(id: BundleId, carried: Vec<u8>) -> EntryBytes {
         logical_bytes: 0,
     };
     let command = Command::CommitBackup(Box::new(commit));
-    let request = Request { session: None, time: LogTime::ZERO, sender: None, command };
+    let request = Request { session: None, digest: 0, time: LogTime::ZERO, sender: None, command };
     EntryBytes::new(codec::encode_request(&request))
 }
 

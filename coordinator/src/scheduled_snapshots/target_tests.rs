@@ -36,7 +36,8 @@ fn parts(is_sealed: bool) -> SnapshotParts {
         name: "home".to_owned(),
         recovery: RecoveryPublicKey { hpke: [1; 32], signing: [2; 32] },
     });
-    let request = Request { session: None, time: LogTime::from_millis(5), sender: None, command };
+    let request =
+        Request { session: None, digest: 0, time: LogTime::from_millis(5), sender: None, command };
     let voters = Voters::default();
     let log = LogContext { index: LogIndex::new(1), voters: &voters };
     assert!(apply(&mut state, &request, &log).outcome.refusal().is_none());

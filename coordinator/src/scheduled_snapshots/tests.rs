@@ -23,7 +23,8 @@ fn config(more: &str) -> Config {
 
 fn apply_ok(state: &mut State, command: Command) {
     let voters = Voters::default();
-    let request = Request { session: None, time: LogTime::from_millis(5), sender: None, command };
+    let request =
+        Request { session: None, digest: 0, time: LogTime::from_millis(5), sender: None, command };
     let log = LogContext { index: LogIndex::new(1), voters: &voters };
     assert_eq!(apply(state, &request, &log).outcome.refusal(), None);
 }

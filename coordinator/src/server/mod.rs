@@ -433,6 +433,7 @@ async fn router(shared: &ServiceContext) -> Result<Router, ApiError> {
     let schema = || {
         tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(v1::DESCRIPTOR_SET)
+            .register_encoded_file_descriptor_set(v1::ERROR_DESCRIPTOR_SET)
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
     };
     let broken =

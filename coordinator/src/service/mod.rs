@@ -26,7 +26,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordinator_core::{
-    Actor, AuditSubject, Command, FleetRecord, Outcome, RecordEvent, Request as CoreRequest, State,
+    AUTOMATION_LEVEL, Actor, AuditSubject, Command, FleetRecord, Outcome, RecordEvent,
+    Request as CoreRequest, State,
 };
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
@@ -229,7 +230,12 @@ impl ServiceContext {
         command: Command,
     ) -> Result<Outcome, ApiError> {
         if let Some(session) = write_id.map(request::convert::write_id).transpose()? {
-            return self.propose_checked(core_request(Some(session), command)).await;
+            let mut request = core_request(Some(session), command);
+
+            if self.raft.local().state.level() >= AUTOMATION_LEVEL {
+                request.digest = request::cluster_limit::request_digest();
+            }
+            return self.propose_checked(request).await;
         }
         let mut acquired = self.sessions.acquire(&*self.env.random);
         match self.propose_checked(core_request(Some(acquired.write), command.clone())).await {
@@ -323,7 +329,7 @@ impl ServiceContext {
     async fn handle_rpc_boxed<T: Send>(
         &self,
         method: &'static str,
-        user: Option<(LimitedUsers, Caller)>,
+        user: Option<(LimitedUsers, (Caller, proto::EncodedRequest))>,
         work: BoxFuture<'_, Result<T, ApiError>>,
     ) -> Result<Response<T>, Status> {
         let mut answer = None;

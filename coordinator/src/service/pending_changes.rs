@@ -2,8 +2,8 @@
 //! holds, and key erasure records.
 
 use coordinator_core::{
-    Command, DecideChange, Erasure, Hold, HoldBackup, Outcome, PendingChange, PendingChangeRow,
-    Refusal, RequestChange, SetChangeDelay, State,
+    Command, DecideChange, Erasure, Field, Hold, HoldBackup, Outcome, PendingChange,
+    PendingChangeRow, Refusal, RequestChange, SetChangeDelay, State,
 };
 use proto::identity::Role;
 use proto::v1::acts_server::Acts;
@@ -92,6 +92,7 @@ impl ServiceContext {
         &self,
         message: v1::HoldPointRequest,
         agent_of: Option<ClusterId>,
+        command: fn(HoldBackup) -> Command,
     ) -> Result<v1::HoldPointResponse, ApiError> {
         let view = self.view(false).await?;
         let found = selection::cluster(&view.state, &message.cluster_name);
@@ -116,7 +117,7 @@ impl ServiceContext {
         };
         let newest = cluster.head.sequence;
         let sequence = if message.sequence == 0 { newest } else { Sequence::new(message.sequence) };
-        let command = Command::HoldBackup(HoldBackup { cluster: cluster.id, sequence, until });
+        let command = command(HoldBackup { cluster: cluster.id, sequence, until });
         match self.write(message.write_id.as_ref(), command).await? {
             Outcome::BackupHeld { until } => {
                 Ok(v1::HoldPointResponse { sequence: sequence.get(), until_ms: until.as_millis() })
@@ -179,14 +180,21 @@ fn holds_page(
             PageSortKey::default().id(cluster.id.as_bytes()).number(sequence.get())
         };
         let timed = state.holds_of(&cluster.id).filter(|(_, hold)| hold.until > now);
-        let timed = timed
-            .map(move |(sequence, hold)| (place(sequence), convert::hold(cluster, sequence, hold)));
+        let timed = timed.map(move |(sequence, hold)| {
+            let place = if hold.is_releasable {
+                place(sequence).text("").text(&hold.by)
+            } else {
+                place(sequence)
+            };
+            (place, convert::hold(cluster, sequence, hold))
+        });
         let by_findings = state.finding_holds(&cluster.id);
         let by_findings =
             by_findings.filter(|(sequence, ..)| state.backup(&cluster.id, *sequence).is_some());
         timed.chain(by_findings.map(move |(sequence, key, finding)| {
             let until = finding.expires().unwrap_or(INDEFINITELY);
-            let hold = Hold { until, by: String::new(), since: finding.since };
+            let hold =
+                Hold { until, by: String::new(), since: finding.since, is_releasable: false };
             let row = v1::HeldPoint {
                 finding: key.kind.clone(),
                 ..convert::hold(cluster, sequence, &hold)
@@ -219,6 +227,9 @@ fn erased_keys_message(state: &State, id: LogIndex, row: &Erasure) -> v1::Erased
 
 grpc_service!(Acts for PendingChangeService {
     fn hold_point(v1::HoldPointRequest) -> v1::HoldPointResponse as "HoldPoint", Filtered;
+    fn create_releasable_hold(v1::HoldPointRequest)
+        -> v1::HoldPointResponse as "CreateReleasableHold", Filtered;
+    fn release_hold(v1::ReleaseHoldRequest) -> v1::ReleaseHoldResponse as "ReleaseHold", Filtered;
     fn list_holds(v1::ListHoldsRequest) -> v1::ListHoldsResponse as "ListHolds", Filtered;
     fn list_erasures(v1::ListErasuresRequest)
         -> v1::ListErasuresResponse as "ListErasures", Filtered;
@@ -241,7 +252,32 @@ impl PendingChangeService {
         if own.is_none() {
             caller.require_user("hold a backup", Role::Operator)?;
         }
-        self.0.hold_point(request.into_inner(), own).await
+        self.0.hold_point(request.into_inner(), own, Command::HoldBackup).await
+    }
+
+    async fn create_releasable_hold(
+        &self,
+        request: Request<v1::HoldPointRequest>,
+    ) -> Result<v1::HoldPointResponse, ApiError> {
+        self.0.caller(&request)?.require_user("hold a backup", Role::Operator)?;
+        if request.get_ref().until_ms == 0 {
+            return Err(refusal_error(&Refusal::InvalidField { field: Field::HoldUntil }));
+        }
+        self.0.hold_point(request.into_inner(), None, Command::SetReleasableHold).await
+    }
+
+    async fn release_hold(
+        &self,
+        request: Request<v1::ReleaseHoldRequest>,
+    ) -> Result<v1::ReleaseHoldResponse, ApiError> {
+        self.0.caller(&request)?.require_user("release a hold", Role::Operator)?;
+        let v1::ReleaseHoldRequest { write_id, cluster_name, sequence } = request.into_inner();
+        if sequence == 0 {
+            return Err(convert::invalid("sequence: missing"));
+        }
+        let message = v1::HoldPointRequest { write_id, cluster_name, sequence, until_ms: 0 };
+        self.0.hold_point(message, None, Command::SetReleasableHold).await?;
+        Ok(v1::ReleaseHoldResponse {})
     }
 
     async fn list_holds(

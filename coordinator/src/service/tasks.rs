@@ -2,8 +2,8 @@
 
 use coordinator_core::limits::{SELECTOR_BYTES_MAX, TASK_TTL_MS_DEFAULT};
 use coordinator_core::{
-    Command, CreateTask, MANAGEMENT_LEVEL, Outcome, RecordDrill, Refusal, State, Task, TaskKind,
-    TaskRef, TaskRunState, UpdateTask,
+    Cluster, Command, CreateTask, MANAGEMENT_LEVEL, Outcome, RecordDrill, Refusal, State, Task,
+    TaskKind, TaskRef, TaskRun, TaskRunState, UpdateTask,
 };
 use proto::identity::{Principal, Role};
 use proto::v1::tasks_server::Tasks;
@@ -43,6 +43,17 @@ const fn run_state(state: TaskRunState) -> v1::TaskRunState {
         TaskRunState::Expired => v1::TaskRunState::Expired,
         TaskRunState::Canceled => v1::TaskRunState::Canceled,
         TaskRunState::Unsupported => v1::TaskRunState::Unsupported,
+    }
+}
+
+pub(super) fn run_message(cluster: &Cluster, run: &TaskRun) -> v1::TaskRun {
+    v1::TaskRun {
+        cluster: cluster.name.clone(),
+        state: run_state(run.state).into(),
+        updated_ms: run.updated.as_millis(),
+        sequence: run.sequence.unwrap_or_default().get(),
+        error: run.error.clone(),
+        agent_offline: false,
     }
 }
 
@@ -115,14 +126,8 @@ impl TasksService {
         let task = visible_task(state, id)?;
         let runs = state.runs_of_task(id).filter_map(|(cluster, run)| {
             let cluster = state.cluster(&cluster)?;
-            Some(v1::TaskRun {
-                cluster: cluster.name.clone(),
-                state: run_state(run.state).into(),
-                updated_ms: run.updated.as_millis(),
-                sequence: run.sequence.unwrap_or_default().get(),
-                error: run.error.clone(),
-                agent_offline: run.state.is_open() && self.0.agent_status(state, cluster).1,
-            })
+            let agent_offline = run.state.is_open() && self.0.agent_status(state, cluster).1;
+            Some(v1::TaskRun { agent_offline, ..run_message(cluster, run) })
         });
         let mut runs: Vec<v1::TaskRun> = runs.collect();
         runs.sort_unstable_by(|a, b| a.cluster.cmp(&b.cluster));

@@ -1,6 +1,7 @@
-//! The `Updates` gRPC service, which streams changes to clusters, backups, findings and holds to
-//! watching clients, starting at each client's Raft log position.
+//! The `Updates` gRPC service, which streams changes to watching clients, starting at each client's
+//! Raft log position.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use coordinator_core::{Cluster, ClusterLimit, State, StateUpdate, StateUpdateKind};
@@ -8,17 +9,20 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use prost::Message;
 use proto::identity::Role;
+use proto::v1::update::What;
 use proto::v1::updates_server::Updates;
 use proto::{ApiError, v1};
-use proto_types::{ClusterId, Code, LogIndex};
+use proto_types::{ClusterId, Code, LogIndex, LogTime};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::{Request, Status};
 
-use super::ServiceContext;
+use super::fleet::lists;
+use super::policies::protection;
 use super::request::adapter::grpc_service;
 use super::request::selection::{self, ClusterFilter};
 use super::request::{cluster_limit, convert};
+use super::{ServiceContext, tasks};
 use crate::auth::Caller;
 use crate::state::applied::AppliedStateView;
 use crate::state::update_feed::{FeedEntry, UpdatesExpired};
@@ -46,6 +50,8 @@ struct UpdateWatch {
     /// Time of the next quorum read. `None` means that one just succeeded and a response to the
     /// client is due.
     confirm_at: Option<Instant>,
+    /// The kinds of the reasons in each cluster's last verdict, if the client asked for verdicts.
+    verdicts: Option<BTreeMap<ClusterId, Vec<String>>>,
 }
 
 fn updates_gone_error(reason: &str, oldest: LogIndex) -> ApiError {
@@ -90,7 +96,6 @@ fn within_limit(state: &State, limit: &ClusterLimit, update: &StateUpdate) -> Op
 }
 
 fn message(state: &State, entry: &FeedEntry, update: &StateUpdate) -> v1::Update {
-    use v1::update::What;
     let cluster = update.cluster.as_deref();
     let what = match &update.what {
         StateUpdateKind::Cluster { is_revoked, .. } => {
@@ -118,10 +123,25 @@ fn message(state: &State, entry: &FeedEntry, update: &StateUpdate) -> v1::Update
         StateUpdateKind::Hold(sequence, hold) => {
             cluster.map(|row| What::Hold(convert::hold(row, *sequence, hold)))
         }
+        StateUpdateKind::HoldReleased(sequence, hold) => {
+            cluster.map(|row| What::HoldReleased(convert::hold(row, *sequence, hold)))
+        }
+        StateUpdateKind::TaskRun(task, kind, run) => cluster.map(|row| {
+            let (task, kind) = (task.get(), protection::task_kind(*kind).into());
+            What::TaskRun(v1::TaskRunUpdate { task, kind, run: Some(tasks::run_message(row, run)) })
+        }),
     };
+    envelope((entry.index, entry.time), cluster, what)
+}
+
+fn envelope(
+    (index, time): (LogIndex, LogTime),
+    cluster: Option<&Cluster>,
+    what: Option<What>,
+) -> v1::Update {
     v1::Update {
-        log_index: entry.index.get(),
-        time_ms: entry.time.as_millis(),
+        log_index: index.get(),
+        time_ms: time.as_millis(),
         cluster_id: cluster.map(|row| convert::bytes_of(row.id.as_bytes())).unwrap_or_default(),
         cluster_name: cluster.map(|row| row.name.clone()).unwrap_or_default(),
         what,
@@ -170,6 +190,7 @@ impl UpdateWatch {
             log_id,
             after,
             confirm_at: None,
+            verdicts: request.verdicts.then(BTreeMap::new),
         })
     }
 
@@ -201,6 +222,36 @@ impl UpdateWatch {
         Ok(updates)
     }
 
+    /// Adds the verdicts that differ from those already sent. Returns `false` if some did not fit.
+    async fn add_verdicts(
+        &mut self,
+        view: &AppliedStateView,
+        updates: &mut Vec<v1::Update>,
+    ) -> bool {
+        let Some(sent) = &mut self.verdicts else { return true };
+        let (state, inputs) = (&view.state, self.shared.status_inputs(&view.state).await);
+        let limit = state.cluster_limit(&self.user);
+        let is_selected = |cluster: &Cluster| {
+            self.choice.matches(cluster) && limit.is_none_or(|it| it.matches(&cluster.labels))
+        };
+        sent.retain(|id, _| state.cluster(id).is_some_and(is_selected));
+        let mut bytes = 0;
+        for cluster in self.choice.clusters(state).filter(|it| is_selected(it)) {
+            let status = lists::status(state, cluster, &BTreeMap::new(), &inputs);
+            let Some(verdict) = status.verdict else { continue };
+            let kinds: Vec<String> = verdict.reasons.iter().map(|it| it.kind.clone()).collect();
+            if sent.insert(cluster.id, kinds.clone()) != Some(kinds) {
+                bytes += verdict.encoded_len();
+                let what = Some(What::Verdict(verdict));
+                updates.push(envelope((view.applied, inputs.now), Some(cluster), what));
+            }
+            if bytes > BYTES_MAX {
+                return false;
+            }
+        }
+        true
+    }
+
     async fn next(&mut self) -> Result<v1::WatchResponse, ApiError> {
         loop {
             if self.confirm_at.is_some_and(|at| at <= Instant::now()) {
@@ -210,10 +261,13 @@ impl UpdateWatch {
                 self.confirm_at = None;
             }
             let view = self.published.borrow_and_update().clone();
-            let updates = self.next_batch(&view)?;
+            let mut updates = self.next_batch(&view)?;
             let is_behind = self.after < view.applied;
-            if !updates.is_empty() || (self.confirm_at.is_none() && !is_behind) {
-                self.confirm_at.get_or_insert_with(|| Instant::now() + QUORUM_CHECK_INTERVAL);
+            let is_due = self.confirm_at.is_none() && !is_behind;
+            if is_due || !updates.is_empty() {
+                if !is_due || self.add_verdicts(&view, &mut updates).await {
+                    self.confirm_at.get_or_insert_with(|| Instant::now() + QUORUM_CHECK_INTERVAL);
+                }
                 let (log_index, log_id) = (self.after.get(), self.log_id);
                 let read =
                     v1::ReadInfo { log_index, log_id, ..self.shared.read_info(&view, false) };

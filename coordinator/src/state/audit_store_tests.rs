@@ -34,7 +34,13 @@ fn state_with_entries(audit_store: &AuditStore, entries: u64) -> State {
         std::iter::repeat_n(Command::ConfirmTime(ConfirmTime), usize::try_from(entries).unwrap());
     for (command, index) in first.into_iter().chain(rest).zip(1..) {
         let sender = (index > 2).then(|| sender.clone());
-        let request = Request { session: None, time: LogTime::from_millis(index), sender, command };
+        let request = Request {
+            session: None,
+            digest: 0,
+            time: LogTime::from_millis(index),
+            sender,
+            command,
+        };
         let log = LogContext { index: LogIndex::new(index), voters: &voters };
         for event in apply(&mut state, &request, &log).events {
             if let Event::AuditSegmentClosed { segment } = event {

@@ -7,11 +7,11 @@ use proto_types::LogTime;
 use proto_types::env::Random;
 use rcgen::Issuer;
 use rustls::pki_types::CertificateDer;
-use x509_parser::prelude::X509Name;
+use x509_parser::prelude::{X509Certificate, X509Name};
 
 use super::{
-    IntermediateCa, RootCa, authority_params, certificate_pem, certificates_of, not_after, parse,
-    set_validity, signing_error,
+    IntermediateCa, PrivateKey, RootCa, authority_params, certificate_pem, certificates_of,
+    not_after, parse, set_validity, signing_error,
 };
 use crate::error::ApiError;
 use crate::identity::SUFFIX;
@@ -29,15 +29,43 @@ impl RootCa {
         now: LogTime,
         random: &dyn Random,
     ) -> Result<Vec<u8>, ApiError> {
-        let parsed = parse(&successor.certificate)?;
-        let mut params = authority_params(common_name(parsed.subject()), 1, SUFFIX);
-        let end = not_after(&self.certificate)?.min(not_after(&successor.certificate)?);
+        self.cross_sign((&successor.certificate, &successor.key), 1, now, random)
+    }
+
+    /// Adds a cross-signed copy of the next intermediate to its chain, if this root allows no link
+    /// below it. That is true of the roots of releases up to 0.4.0, and standard libraries enforce it.
+    pub fn bridge(
+        &self,
+        next: IntermediateCa,
+        now: LogTime,
+        random: &dyn Random,
+    ) -> Result<IntermediateCa, ApiError> {
+        let root = parse(&self.certificate)?;
+        let limit =
+            root.basic_constraints().ok().flatten().and_then(|it| it.value.path_len_constraint);
+        if limit != Some(1) || next.root == self.certificate {
+            return Ok(next);
+        }
+        let bridge = self.cross_sign((&next.certificate, &next.key), 0, now, random)?;
+        IntermediateCa::new(next.chain + &certificate_pem(&bridge), next.key)
+    }
+
+    /// Certifies another CA's name and key, with room for `below` more CAs.
+    fn cross_sign(
+        &self,
+        (certificate, key): (&[u8], &PrivateKey),
+        below: u8,
+        now: LogTime,
+        random: &dyn Random,
+    ) -> Result<Vec<u8>, ApiError> {
+        let mut params =
+            authority_params(common_name(parse(certificate)?.subject()), below, SUFFIX);
+        let end = not_after(&self.certificate)?.min(not_after(certificate)?);
         set_validity(&mut params, now, end, random);
         let der = CertificateDer::from(self.certificate.as_slice());
         let issuer =
             Issuer::from_ca_cert_der(&der, &*self.key.0).map_err(|error| signing_error(&error))?;
-        let signed =
-            params.signed_by(&*successor.key.0, &issuer).map_err(|error| signing_error(&error))?;
+        let signed = params.signed_by(&*key.0, &issuer).map_err(|error| signing_error(&error))?;
         Ok(signed.der().to_vec())
     }
 }
@@ -73,6 +101,26 @@ impl IntermediateCa {
             |der: &Vec<u8>| parse(der).is_ok_and(|parsed| parsed.verify_signature(None).is_ok());
         Ok(self.issuer_chain()?.into_iter().filter(is_root).collect())
     }
+}
+
+/// Orders a server's chain for clients that follow the first possible issuer, as OpenSSL does.
+///
+/// While two roots are `trusted` (newest first), a client may know only the older one, so a
+/// [bridge](RootCa::bridge) to it comes first. The roots, which only pinning needs, come last.
+pub(crate) fn presented_order(chain: &mut [CertificateDer<'static>], trusted: &[Vec<u8>]) {
+    let Some((leaf, above)) = chain.split_first_mut() else { return };
+    let (leaf, older) = (parse(leaf).ok(), trusted.get(1).and_then(|root| parse(root).ok()));
+    let is_bridge = |it: &X509Certificate<'_>| {
+        older.as_ref().is_some_and(|root| root.subject() == it.issuer())
+            && leaf
+                .as_ref()
+                .is_some_and(|leaf| leaf.verify_signature(Some(it.public_key())).is_ok())
+    };
+    above.sort_by_cached_key(|der| match parse(der) {
+        Ok(it) if it.subject() == it.issuer() => 2,
+        Ok(it) if is_bridge(&it) => 0,
+        _ => 1,
+    });
 }
 
 /// Returns `true` if `link` certifies the key of the root `next` and is signed by the root

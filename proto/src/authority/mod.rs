@@ -24,7 +24,7 @@ use link::{number_in, numbered};
 
 mod link;
 
-pub(crate) use link::is_link;
+pub(crate) use link::{is_link, presented_order};
 
 /// Prefix of the generation number in a certificate's subject.
 const GENERATION: &str = "generation ";
@@ -195,7 +195,8 @@ impl RootCa {
     ) -> Result<Self, ApiError> {
         let key = PrivateKey::generate()?;
         let name = numbered(format!("strongroom fleet {fleet} root"), number);
-        let mut params = authority_params(&name, 1, SUFFIX);
+        // After a rotation, the link to the next root and its intermediate are below this root.
+        let mut params = authority_params(&name, 2, SUFFIX);
         set_validity(&mut params, now, now.plus_millis(ROOT_MS), random);
         let certificate = params.self_signed(&*key.0).map_err(|error| signing_error(&error))?;
         Ok(Self { key, certificate: certificate.der().to_vec() })

@@ -79,9 +79,21 @@ impl ResolvesClientCert for OwnCertificate {
     }
 }
 
-impl ResolvesServerCert for OwnCertificate {
+/// A server's certificate, whose chain is ordered for the roots that are currently trusted.
+#[derive(Debug)]
+struct ServerCertificate(Arc<OwnCertificate>, Arc<ReloadableVerifier>);
+
+impl ResolvesServerCert for ServerCertificate {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.current().certified)
+        let mut certified = self.0.current().certified;
+        // Without a rotation, the chain is the certificate, the intermediate and the root.
+        if certified.cert.len() > 3 {
+            crate::authority::presented_order(
+                &mut Arc::make_mut(&mut certified).cert,
+                &self.1.roots(),
+            );
+        }
+        Some(certified)
     }
 }
 
@@ -360,7 +372,7 @@ impl TlsMaterial {
     pub fn server(&self) -> Result<Arc<rustls::ServerConfig>, ApiError> {
         let mut config = rustls::ServerConfig::builder()
             .with_client_cert_verifier(self.trust.clone())
-            .with_cert_resolver(self.own.clone());
+            .with_cert_resolver(Arc::new(ServerCertificate(self.own.clone(), self.trust.clone())));
         config.alpn_protocols = vec![b"h2".to_vec()];
         // Disable session resumption, so that every connection presents its certificate again. It
         // may have expired.

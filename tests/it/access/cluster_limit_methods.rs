@@ -43,7 +43,7 @@ fn expectation(service: &str, method: &str) -> Expectation {
              ListWaitingActs HoldPoint ListHolds ListActs RecordBackupUse ListEnrolments Revoke
              RenewCertificate GetAuthority GetKeyStatus OrderKeys GetPolicies JudgePoints CreateTask
              GetTask ListTasks CancelTask ListClusterHistories RegisterPersonalKey GetAccessLog
-             ListAccess CheckDrillTarget OpenBackup ReadRanges",
+             ListAccess CheckDrillTarget OpenBackup ReadRanges CreateReleasableHold ReleaseHold",
         ) =>
         {
             Filtered

@@ -3,6 +3,7 @@
 mod audit;
 pub(crate) mod audit_restores;
 mod authentication;
+mod automation;
 mod ca_rotation;
 mod clock_skew;
 mod cluster_limit;

@@ -49,7 +49,7 @@ fn is_refused(service: &str, method: &str) -> bool {
              JudgePoints CreateTask GetTask ListTasks CancelTask ListClusterHistories
              RegisterPersonalKey GetAccessLog ListAccess CheckDrillTarget OpenBackup ReadRanges
              RecordDrill ShareReadKeys SaveSnapshot ScrubNode GetBundleHome ListErasures VerifyAudit
-             ExportAudit AttestShare CheckPolicies GetClusterSet",
+             ExportAudit AttestShare CheckPolicies GetClusterSet CreateReleasableHold ReleaseHold",
         ) =>
         {
             false

@@ -19,7 +19,8 @@ from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoRe
 files = [pathlib.Path(sys.argv[2], name).read_bytes() for name in ('ca.pem', 'operator.key', 'operator.pem')]
 name = [('grpc.ssl_target_name_override', f'coordinator.{sys.argv[1]}.strongroom.internal')]
 schema = ProtoReflectionDescriptorDatabase(grpc.secure_channel(sys.argv[3], grpc.ssl_channel_credentials(*files), name))
-print(*schema.get_services(), schema.FindFileContainingSymbol('strongroom.v1.WatchRequest').name)";
+print(*schema.get_services(), schema.FindFileContainingSymbol('strongroom.v1.WatchRequest').name)
+print(schema.FindFileContainingSymbol('google.rpc.ErrorInfo').name)";
 
 fn lines(path: &Path) -> Vec<String> {
     let text = std::fs::read_to_string(path).expect("what a client printed");
@@ -57,7 +58,9 @@ async fn grpc_clients_watch_through_restart_and_renewal() {
     asking.args(["-c", REFLECTION, id, text(&dashboard), &address]);
     let stdout = Cli::finish(asking).await.success().stdout;
     assert!(
-        stdout.contains("strongroom.v1.Updates") && stdout.contains("v1/updates.proto"),
+        stdout.contains("strongroom.v1.Updates")
+            && stdout.contains("v1/updates.proto")
+            && stdout.contains("error_details.proto"),
         "{stdout}"
     );
 
@@ -152,6 +155,21 @@ async fn grpc_python_backup_waits_and_names_failed_clusters() {
     assert_eq!(untargeted.exit, 2, "{untargeted:?}");
     let listed = fleet.json(0, &["task", "list"]).await;
     assert_eq!(listed["tasks"].as_array().expect("tasks").len(), 2, "{listed}");
+}
+
+#[test]
+fn grpc_every_method_has_a_comment() {
+    let schema =
+        <prost_types::FileDescriptorSet as prost::Message>::decode(proto::v1::DESCRIPTOR_SET)
+            .unwrap();
+    for file in schema.file {
+        // The path of a method is: services, an index, methods, an index.
+        for place in file.source_code_info.iter().flat_map(|info| &info.location) {
+            let is_bare =
+                matches!(place.path[..], [6, _, 2, _]) && place.leading_comments.is_none();
+            assert!(!is_bare, "{}:{}", file.name(), place.span[0] + 1);
+        }
+    }
 }
 
 #[test]

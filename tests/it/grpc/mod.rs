@@ -1,6 +1,7 @@
 //! Tests of the public gRPC API and its example clients.
 
 mod clients;
+mod controller;
 mod distance;
 mod frozen;
 mod lists;

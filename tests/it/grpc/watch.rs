@@ -49,6 +49,9 @@ fn describe_update(update: &v1::Update) -> String {
         What::Finding(finding) => format!("finding {}", finding.kind),
         What::FindingCleared(finding) => format!("cleared {}", finding.kind),
         What::Hold(hold) => format!("hold {}", hold.sequence),
+        What::HoldReleased(hold) => format!("released {}", hold.sequence),
+        What::TaskRun(update) => format!("run {:?}", update.run.as_ref().expect("a run").state()),
+        What::Verdict(verdict) => format!("protected {}", verdict.protected),
     };
     format!("{} {what}", update.cluster_name)
 }

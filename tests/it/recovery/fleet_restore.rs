@@ -374,8 +374,13 @@ fn with_a_damaged_authority(fleet: &Fleet) -> Vec<u8> {
     ];
     let (mut state, voters) = (State::new(), Voters::default());
     for (index, command) in (1..).zip(commands) {
-        let request =
-            Request { session: None, time: LogTime::from_millis(5), sender: None, command };
+        let request = Request {
+            session: None,
+            digest: 0,
+            time: LogTime::from_millis(5),
+            sender: None,
+            command,
+        };
         let log = LogContext { index: LogIndex::new(index), voters: &voters };
         assert_eq!(apply(&mut state, &request, &log).outcome.refusal(), None);
     }

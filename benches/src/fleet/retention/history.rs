@@ -110,7 +110,7 @@ impl HistoryGenerator<'_> {
         self.index += 1;
         let voters = Voters::of(nodes().collect());
         let log = LogContext { index: LogIndex::new(self.index), voters: &voters };
-        let request = Request { session: None, time: self.now, sender, command };
+        let request = Request { session: None, digest: 0, time: self.now, sender, command };
         match apply(&mut self.state, &request, &log).outcome {
             Outcome::Refused(refusal) => bail!("{}: {refusal}", request.command.name()),
             outcome => Ok(outcome),

@@ -1,4 +1,4 @@
-//! `strongroom backup hold` and `holds`: places and lists holds, which protect a backup from
+//! `strongroom backup hold`, `release` and `holds`: manages holds, which protect a backup from
 //! deletion until a date.
 
 use clap::Args;
@@ -16,7 +16,9 @@ use crate::views;
   # Keep a backup for 90 days
   strongroom backup hold harbour@12 --until 90d
   # Keep a backup until the end of a day
-  strongroom backup hold harbour@12 --until 2030-06-30")]
+  strongroom backup hold harbour@12 --until 2030-06-30
+  # Keep a backup for the duration of an upgrade
+  strongroom backup hold harbour@12 --until 14d --releasable")]
 pub struct HoldArgs {
     /// The backup ID, such as harbour@12
     #[arg(id = "point", value_name = "CLUSTER@NUMBER")]
@@ -25,6 +27,20 @@ pub struct HoldArgs {
     /// ten years
     #[arg(long, value_name = "DURATION|TIME")]
     pub until: String,
+    /// Place a hold that you can end early with `strongroom backup release`
+    #[arg(long)]
+    pub releasable: bool,
+}
+
+/// Arguments of `backup release`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  # Release the hold that you placed with --releasable
+  strongroom backup release harbour@12")]
+pub struct ReleaseArgs {
+    /// The backup ID, such as harbour@12
+    #[arg(id = "point", value_name = "CLUSTER@NUMBER")]
+    pub backup: BackupId,
 }
 
 /// Arguments of `backup holds`.
@@ -44,10 +60,28 @@ pub struct HoldsArgs {
 
 pub(super) async fn hold(arguments: &HoldArgs, context: &Context) -> Result<()> {
     let until = context.parse_time("--until", &arguments.until, TimeArgumentUsage::Deadline)?;
-    let view = context.connect()?.hold_backup(&arguments.backup, until.time).await?;
+    let (client, backup) = (context.connect()?, &arguments.backup);
+    let view = match arguments.releasable {
+        true => client.hold_backup_releasably(backup, until.time).await?,
+        false => client.hold_backup(backup, until.time).await?,
+    };
     context.screen.show(&view, |view| {
         let until = views::local(&view.until, context.now.time_zone());
-        format!("held         {}: it cannot be deleted until {until}\n", view.point)
+        let unless = if view.releasable { ", unless you release it" } else { "" };
+        format!("held         {}: it cannot be deleted until {until}{unless}\n", view.point)
+    })
+}
+
+pub(super) async fn release(arguments: &ReleaseArgs, context: &Context) -> Result<()> {
+    let left = context.connect()?.release_hold(&arguments.backup).await?;
+    context.screen.show(&left, |left| {
+        let others = match left.is_empty() {
+            true => "retention applies to it again\n".to_owned(),
+            false => {
+                format!("other holds remain\n\n{}", views::hold_rows(left, context.now.time_zone()))
+            }
+        };
+        format!("released     {}: {others}", arguments.backup)
     })
 }
 

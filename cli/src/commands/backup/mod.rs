@@ -51,8 +51,11 @@ pub enum BackupCommand {
     Export(ExportArgs),
     /// Protect a backup from deletion until a date (requires the operator role)
     ///
-    /// You cannot shorten or remove a hold. A hold also prevents deleting the backup's cluster.
+    /// Nobody can shorten or remove a hold, unless you pass --releasable. A hold also prevents deleting the
+    /// backup's cluster.
     Hold(hold::HoldArgs),
+    /// End a releasable hold that you placed
+    Release(hold::ReleaseArgs),
     /// List the backups that are protected by a hold
     Holds(hold::HoldsArgs),
 }
@@ -121,6 +124,7 @@ pub(crate) async fn run(verb: BackupCommand, context: &Context) -> Result<()> {
         BackupCommand::Verify(arguments) => verify::run(&arguments, context).await,
         BackupCommand::Export(arguments) => export(arguments, context).await,
         BackupCommand::Hold(arguments) => hold::hold(&arguments, context).await,
+        BackupCommand::Release(arguments) => hold::release(&arguments, context).await,
         BackupCommand::Holds(arguments) => hold::list(&arguments, context).await,
     }
 }

@@ -179,7 +179,7 @@ impl EntryView {
         let actor = match &*self.actor.kind {
             "operator" => Actor::User {
                 name: self.actor.name.clone(),
-                role: [UserRole::Viewer, UserRole::Operator, UserRole::Admin]
+                role: UserRole::ALL
                     .into_iter()
                     .find(|role| Some(role.as_str()) == self.actor.role.as_deref())?,
             },

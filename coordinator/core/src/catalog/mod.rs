@@ -114,7 +114,8 @@ impl CatalogRecord {
         part.keys.lineages.extend(state.keys.lineages.get(id).map(|row| (*id, row.clone())));
         part.keys.orders.extend(state.keys.orders.get(id).map(|row| (*id, *row)));
         if extent == RecordExtent::Full {
-            part.holds.extend(state.holds_of(id).map(|(at, hold)| ((*id, at), hold.clone())));
+            part.holds
+                .extend(state.holds_of(id).map(|(at, hold)| (hold.key(*id, at), hold.clone())));
         }
         // Every backup writes a head record, and a cluster in use always has routine losses.
         let findings = state.findings_of(FindingScope::Cluster(*id));

@@ -135,7 +135,7 @@ enums! {
     NotificationType { FindingOpened = 1 FindingChanged = 2 FindingCleared = 3 ClusterUnprotected = 4 ClusterProtected = 5 ClusterDeleted = 6 }
     NodeState { Admitted = 1 Removed = 2 }
     BundleLocation { Disks = 1 Bucket = 2 }
-    UserRole { Viewer = 1 Operator = 2 Admin = 3 }
+    UserRole { Viewer = 1 Operator = 2 Admin = 3 Automation = 4 }
 }
 
 /// Implements [`WireValue`] for fixed-length IDs. An optional ID is stored as empty bytes if it is

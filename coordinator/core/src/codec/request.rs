@@ -18,6 +18,8 @@ macro_rules! wire_request {
                 uint64 time = 3;
                 // Absent below feature level 2.
                 message<WireSender> sender = 4;
+                // Absent below feature level 11.
+                uint64 digest = 5;
             }
             oneof command: WireCommand { $($variant: $kind $wire = $tag,)* }
         }
@@ -42,6 +44,7 @@ wire_value!(
     |request| WireRequest {
         session: request.session.map(|(session, _)| session).to_wire(),
         number: request.session.map_or(0, |(_, number)| number),
+        digest: request.digest,
         time: request.time.to_wire(),
         sender: request.sender.to_wire(),
         command: request.command.to_wire(),
@@ -51,6 +54,7 @@ wire_value!(
         at.field("number").require(session.is_some() || wire.number == 0)?;
         Ok(Request {
             session: session.map(|session| (session, wire.number)),
+            digest: wire.digest,
             time: at.decode(wire.time)?,
             sender: at.decode(wire.sender)?,
             command: at.field("command").decode(wire.command)?,

@@ -1,7 +1,7 @@
 //! Encodes retention policies, label changes, pruning, holds and pending changes, in log entries
 //! and in the state.
 
-use proto_types::{ClusterId, LogIndex, LogTime, Sequence};
+use proto_types::{LogIndex, LogTime, Sequence};
 
 use super::DecodeError;
 use super::commands::WireHold;
@@ -10,7 +10,7 @@ use crate::command::{
     HoldBackup, RemoveBackups, RequestChange, SetChangeDelay, SetLabels, SetPolicies,
 };
 use crate::model::{
-    ActivePolicies, ChangeDelay, Hold, PendingChange, PendingChangeRow, PolicySelector,
+    ActivePolicies, ChangeDelay, Hold, HoldKey, PendingChange, PendingChangeRow, PolicySelector,
     PolicySelectorTerm, PolicyTimeZone, ProtectionSettings, RetentionPolicies,
     RetentionPolicyDefinition, RetentionRule, RetentionRuleSet, RetentionState, SequenceRange,
 };
@@ -41,6 +41,7 @@ wire_messages! {
         bytes cluster = 1;
         map<string, string> set = 2;
         repeated<string> remove = 3;
+        map<string, string> checked = 4;
     }
 
     message WireRemoveBackups for RemoveBackups {
@@ -117,6 +118,7 @@ wire_structs! {
         message<WireHold> backup = 1;
         string by = 2;
         uint64 since = 3;
+        bool is_releasable = 4;
     }
 }
 
@@ -223,18 +225,18 @@ wire_value!(
     }
 );
 
-impl WireEntry<(ClusterId, Sequence), WireHoldRow> for Hold {
-    fn to_entry(&self, &(cluster, sequence): &(ClusterId, Sequence)) -> WireHoldRow {
+impl WireEntry<HoldKey, WireHoldRow> for Hold {
+    fn to_entry(&self, &(cluster, sequence, _): &HoldKey) -> WireHoldRow {
         let backup = HoldBackup { cluster, sequence, until: self.until }.to_wire();
-        WireHoldRow { backup, by: self.by.clone(), since: self.since.to_wire() }
+        let (by, is_releasable) = (self.by.clone(), self.is_releasable);
+        WireHoldRow { backup, by, since: self.since.to_wire(), is_releasable }
     }
 
-    fn from_entry(
-        _: FieldLocation,
-        wire: WireHoldRow,
-    ) -> Result<((ClusterId, Sequence), Self), DecodeError> {
+    fn from_entry(_: FieldLocation, wire: WireHoldRow) -> Result<(HoldKey, Self), DecodeError> {
         let at = FieldLocation("hold row", "point");
         let HoldBackup { cluster, sequence, until } = at.decode(wire.backup)?;
-        Ok(((cluster, sequence), Self { until, by: wire.by, since: at.decode(wire.since)? }))
+        let (since, is_releasable) = (at.decode(wire.since)?, wire.is_releasable);
+        let hold = Self { until, by: wire.by, since, is_releasable };
+        Ok((hold.key(cluster, sequence), hold))
     }
 }

@@ -59,6 +59,9 @@ pub struct Request {
     /// A duplicate request returns the cached outcome without running again, unless that outcome
     /// was a retryable rejection.
     pub session: Option<(SessionId, u64)>,
+    /// A hash of the client's request, which tells a retry from another request with the same
+    /// number. Zero if it is unknown.
+    pub digest: u64,
     /// The leader's time. Log time becomes the later of this value and its current value.
     pub time: LogTime,
     /// The sender, for the audit log, as set by the authenticating coordinator. `None` in entries

@@ -35,6 +35,8 @@ pub struct SetLabels {
     pub set: Labels,
     /// Keys of the labels to remove.
     pub remove: BTreeSet<String>,
+    /// For the automation role: the cluster's labels when the change was checked. Otherwise empty.
+    pub checked: Labels,
 }
 
 impl SetLabels {

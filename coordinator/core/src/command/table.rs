@@ -18,9 +18,9 @@ use super::audit::{
     keys_rule, keys_subject, principal_subject, restored_subject, retention_set, token_label,
 };
 use crate::levels::{
-    ACCESS_LEVEL, BUCKET_CHECKS_LEVEL, CATALOG_LEVEL, CLUSTER_UIDS_LEVEL, LOSS_LEVEL,
-    MANAGEMENT_LEVEL, NOTIFICATIONS_LEVEL, PROTECTION_LEVEL, RECOVERY_LEVEL, RETENTION_LEVEL,
-    SSO_LEVEL, TOKEN_MANAGEMENT_LEVEL, UNREADABLE_LEVEL,
+    ACCESS_LEVEL, AUTOMATION_LEVEL, BUCKET_CHECKS_LEVEL, CATALOG_LEVEL, CLUSTER_UIDS_LEVEL,
+    LOSS_LEVEL, MANAGEMENT_LEVEL, NOTIFICATIONS_LEVEL, PROTECTION_LEVEL, RECOVERY_LEVEL,
+    RETENTION_LEVEL, SSO_LEVEL, TOKEN_MANAGEMENT_LEVEL, UNREADABLE_LEVEL,
 };
 use crate::model::{
     AuditSubject, BundleLocation, EnrollGrant, Outcome, PendingChange, ReadPurpose,
@@ -548,7 +548,9 @@ commands! {
     CreateEnrollToken(Box<CreateEnrollToken>) {
         wire: message enrollment::WireCreateEnrollToken = 63,
         name: "create_enrol_token",
-        level: if command.grant.is_auto_approved() {
+        level: if command.grant.is_for_automation() {
+            AUTOMATION_LEVEL
+        } else if command.grant.is_auto_approved() {
             TOKEN_MANAGEMENT_LEVEL
         } else {
             Level::new(2)
@@ -697,6 +699,22 @@ commands! {
             ..AuditSubject::cluster(command.cluster)
         }
         .with_text(&format!("until {} ms", command.until.as_millis())),
+    }
+
+    /// Sets the sender's own releasable hold on a backup, or releases it if the time is zero.
+    SetReleasableHold(HoldBackup) {
+        wire: message commands::WireHold = 230,
+        name: "set_releasable_hold",
+        level: AUTOMATION_LEVEL,
+        audit: always(if command.until.as_millis() == 0 { "release-hold" } else { "hold-releasably" }),
+        subject: AuditSubject {
+            sequence: Some(command.sequence),
+            ..AuditSubject::cluster(command.cluster)
+        }
+        .with_text(&match command.until.as_millis() {
+            0 => String::new(),
+            until => format!("until {until} ms, releasable"),
+        }),
     }
 
     /// Replaces the retention policies. If a cluster would keep fewer backups, this creates a

@@ -1,13 +1,13 @@
 //! Client sessions, which give requests at-most-once semantics.
 //!
 //! Each result is cached, and a duplicate request gets the cached result. A request that is older
-//! than the cache is rejected and never runs again. Retryable rejections are not cached, because
+//! than the cache, or that differs from the first with its number, is rejected. Retryable rejections are not cached, because
 //! they changed nothing.
 
 use proto_types::SessionId;
 
 use super::context::ApplyContext;
-use crate::command::ExpireSessions;
+use crate::command::{ExpireSessions, Request};
 use crate::limits::{EXPIRED_MAX, SESSION_RESULTS_MAX, SESSIONS_MAX};
 use crate::model::{Field, Limit, Outcome, Refusal, check_limit};
 use crate::state::State;
@@ -18,11 +18,11 @@ use crate::state::query::is_idle;
 pub(crate) fn execute_once(
     state: &mut State,
     context: &mut ApplyContext<'_>,
-    session: Option<(SessionId, u64)>,
+    request: &Request,
     execute: impl FnOnce(&mut State, &mut ApplyContext<'_>) -> Outcome,
 ) -> Outcome {
-    let Some((id, number)) = session else { return execute(state, context) };
-    match cached_result(state, context, id, number) {
+    let Some((id, number)) = request.session else { return execute(state, context) };
+    match cached_result(state, context, (id, number), request.digest) {
         Ok(Some(outcome)) => outcome,
         Ok(None) => {
             let outcome = execute(state, context);
@@ -31,7 +31,7 @@ pub(crate) fn execute_once(
             if outcome.refusal().is_some_and(|refusal| refusal.code().is_retryable()) {
                 return outcome;
             }
-            cache_result(state, context, id, number, &outcome);
+            cache_result(state, context, (id, number), request.digest, &outcome);
             outcome
         }
         Err(refusal) => Outcome::Refused(refusal),
@@ -42,8 +42,8 @@ pub(crate) fn execute_once(
 fn cached_result(
     state: &mut State,
     context: &ApplyContext<'_>,
-    id: SessionId,
-    number: u64,
+    (id, number): (SessionId, u64),
+    digest: u64,
 ) -> Result<Option<Outcome>, Refusal> {
     if number == 0 {
         return Err(Refusal::InvalidField { field: Field::RequestNumber });
@@ -61,22 +61,27 @@ fn cached_result(
     if number <= session.forgotten {
         return Err(Refusal::SessionExpired { session: id, number });
     }
+    if digest != 0 && session.digests.get(&number).is_some_and(|first| *first != digest) {
+        return Err(Refusal::InvalidField { field: Field::WriteIdReused });
+    }
     Ok(session.results.get(&number).cloned())
 }
 
 fn cache_result(
     state: &mut State,
     context: &ApplyContext<'_>,
-    id: SessionId,
-    number: u64,
+    (id, number): (SessionId, u64),
+    digest: u64,
     outcome: &Outcome,
 ) {
     let mut session = state.sessions.get(&id).cloned().unwrap_or_default();
     session.last_used = context.now;
     session.results.insert(number, outcome.clone());
+    session.digests.extend((digest != 0).then_some((number, digest)));
     while session.results.len() > SESSION_RESULTS_MAX {
         let Some(oldest) = session.results.get_min().map(|(number, _)| *number) else { break };
         session.results.remove(&oldest);
+        session.digests.remove(&oldest);
         session.forgotten = oldest;
     }
     state.sessions.insert(id, session);

@@ -364,7 +364,7 @@ pub enum Refusal {
     ChangeBlocked { change_id: LogIndex },
     #[error(
         "backups of this cluster are protected from deletion by a hold. A hold lasts until a \
-         date, or until a finding is cleared. List the holds with `strongroom backup holds`"
+         date, until its creator releases it, or until a finding is cleared. List the holds with `strongroom backup holds`"
     )]
     HoldStands,
     /// The name is registered, waiting for approval, or reserved by a token for that name.
@@ -397,7 +397,7 @@ impl Refusal {
             self,
             Self::SessionExpired { .. }
                 | Self::LimitReached { limit: Limit::Sessions, .. }
-                | Self::InvalidField { field: Field::RequestNumber }
+                | Self::InvalidField { field: Field::RequestNumber | Field::WriteIdReused }
         )
     }
 
@@ -524,6 +524,7 @@ words! {
         PublicKey = 5, "public key", "the key is all zeros; send a valid key", InvalidArgument;
         Ttl = 6, "lease TTL", "use at least 1 ms, and at most one day for an upload or one week for a read", InvalidArgument;
         RequestNumber = 7, "request number", "numbers start at 1", InvalidArgument;
+        WriteIdReused = 230, "write_id", "it was already used for a different request, so nothing was written; use a new sequence number for each write", InvalidArgument;
         Sequence = 8, "backup sequence number", "numbers start at 1", InvalidArgument;
         /// The per-source status list of a backup.
         SourceStatuses = 9, "list of source statuses", "list each source once, with a name of 1 to 32 lower-case letters, digits and hyphens, and a reason of at most 200 bytes", InvalidArgument;
@@ -681,6 +682,9 @@ words! {
         SsoKeyRegistered = 24, "an SSO user cannot replace a registered personal key", "copy the key from your other machine, or ask an admin who enrolled with a token to run `strongroom user add NAME --again`", AlreadyExists;
         SsoSigner = 25, "an SSO user cannot be a signer", "choose a user who enrolled with a token", InvalidArgument;
         SsoAdmin = 26, "an SSO user cannot do this", "ask an admin who enrolled with a token", PermissionDenied;
+        LabelsPending = 30, "an admin's change of this cluster's labels is pending", "wait until it takes effect or is canceled; `strongroom pending list` shows it", Conflict;
+        LabelsChanged = 31, "the cluster's labels or policies changed during the request", "read the labels again, and send a new request", Conflict;
+        NoOwnHold = 32, "you have no releasable hold on this backup, and only its creator can release one", "run `strongroom backup holds` to list the holds", NothingMatches;
     }
     second remedy: /** What to do about it. */
 }

@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use imbl::OrdMap;
-use proto_types::{LogIndex, LogTime, Sequence};
+use proto_types::{ClusterId, LogIndex, LogTime, Sequence};
 
 use super::pending_changes::PendingChangeRow;
 use super::policy::RetentionPolicies;
@@ -19,9 +19,19 @@ pub struct Hold {
     pub by: String,
     /// Log time at which the hold was created or last extended.
     pub since: LogTime,
+    /// Whether the user `by` can shorten or release it.
+    pub is_releasable: bool,
 }
 
+/// A backup, and the creator of a releasable hold. The name is empty for the backup's fixed hold.
+pub(crate) type HoldKey = (ClusterId, Sequence, String);
+
 impl Hold {
+    /// Returns its key as a hold on this backup.
+    pub(crate) fn key(&self, cluster: ClusterId, sequence: Sequence) -> HoldKey {
+        (cluster, sequence, if self.is_releasable { self.by.clone() } else { String::new() })
+    }
+
     /// Returns whether this is an agent's hold that was still active at `last_contact`, and so
     /// still prevents pruning.
     ///

@@ -16,4 +16,6 @@ pub struct Session {
     pub forgotten: u64,
     /// Results by request number, at most [`crate::limits::SESSION_RESULTS_MAX`].
     pub results: OrdMap<u64, Outcome>,
+    /// The known digests of the requests in `results`.
+    pub digests: OrdMap<u64, u64>,
 }

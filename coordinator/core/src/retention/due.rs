@@ -34,7 +34,10 @@ impl State {
         let below = settled.sequence;
         // An agent that reconnects gets the same grace period to renew its holds.
         let is_let_go = |number: &Sequence| {
-            !self.holds.get(&(cluster.id, *number)).is_some_and(|h| h.outlasts(settled.committed))
+            !self
+                .holds
+                .get(&(cluster.id, *number, String::new()))
+                .is_some_and(|h| h.outlasts(settled.committed))
         };
         let verdicts = self.verdicts(cluster, now);
         let going =

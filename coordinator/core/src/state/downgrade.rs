@@ -12,7 +12,7 @@ use super::State;
 use crate::limits::HELD_PER_FINDING_MAX;
 use crate::model::{
     BackupRow, Cluster, Drill, DrillHistory, EnrollToken, Finding, FindingKey, JoinToken,
-    NotificationQueue, ObjectRow, ReadLease, ReadPurpose, Session, SsoState, TaskTable,
+    NotificationQueue, ObjectRow, ReadLease, ReadPurpose, Session, SsoState, TaskTable, UserRole,
 };
 
 /// The feature level that every released CLI can read.
@@ -32,10 +32,7 @@ impl State {
     /// that level cannot represent everything that a restore needs.
     pub fn downgraded_for(&self, readable: u32) -> Option<Self> {
         match readable {
-            // Level 11 changes only rules.
-            _ if readable >= LEVEL_0_4_0.get().into() => {
-                Some(Self { level: self.level.min(LEVEL_0_4_0), ..self.clone() })
-            }
+            _ if readable >= LEVEL_0_4_0.get().into() => self.at_level_10(),
             _ if readable >= LEVEL_0_3_0.get().into() => self.at_level_9(),
             _ if readable >= LEVEL_0_2_0.get().into() => self.at_level_9()?.at_level_8(),
             _ => self.downgraded(),
@@ -47,15 +44,35 @@ impl State {
         self.at_level_9()?.at_level_8()?.at_first_release_level()
     }
 
+    /// Removes everything that level 11 adds.
+    fn at_level_10(&self) -> Option<Self> {
+        let mut state = self.clone();
+        if self.level <= LEVEL_0_4_0 {
+            return Some(state);
+        }
+        state.level = LEVEL_0_4_0;
+        let sessions = self.sessions.iter().map(|(id, session)| (*id, without_results(session)));
+        state.sessions = sessions.collect();
+        for id in self.clusters.keys() {
+            state.remove_holds(*id, |_, hold| hold.is_releasable && hold.until <= self.time);
+        }
+        // A restore discards all enrollment tokens.
+        let tokens = self.enroll_tokens.iter().filter(|(_, it)| !it.grant.is_for_automation());
+        state.enroll_tokens = tokens.map(|(hash, token)| (*hash, Arc::clone(token))).collect();
+        let is_newer = state.holds.values().any(|hold| hold.is_releasable)
+            || self.principals.values().any(|row| row.role == Some(UserRole::Automation));
+        (!is_newer).then_some(state)
+    }
+
     /// Removes everything that level 10 adds. The significant losses of one kind and source become one
     /// finding with all their holds, which stays until a user clears it.
     fn at_level_9(&self) -> Option<Self> {
-        let mut state = self.clone();
+        let mut state = self.at_level_10()?;
         state.level = self.level.min(LEVEL_0_3_0);
         state.location.locked_until = LogTime::ZERO;
         // A restore ignores the queue.
         state.notifications = NotificationQueue::default();
-        for (hash, token) in &self.enroll_tokens {
+        for (hash, token) in &state.enroll_tokens.clone() {
             let token = EnrollToken { creator: String::new(), ..EnrollToken::clone(token) };
             state.enroll_tokens.insert(*hash, Arc::new(token));
         }
@@ -220,6 +237,6 @@ fn without_results(session: &Session) -> Session {
     Session {
         last_used: session.last_used,
         forgotten: forgotten.max(session.forgotten),
-        results: imbl::OrdMap::new(),
+        ..Session::default()
     }
 }

@@ -29,7 +29,7 @@ use crate::model::{
     AccessState, AgentSchedules, AuditLog, Authority, BackupCoverage, BackupRow,
     BundleLocationState, BundleRow, CaRotationState, ChangeDelay, Cluster, ClusterLimit,
     DrillHistory, EnrollToken, Erasure, Finding, FindingKey, Fleet, ForcedRecoveryRow, Hold,
-    JoinToken, KeyManagementState, ManualSnapshot, NodeRow, NotificationQueue, ObjectRow,
+    HoldKey, JoinToken, KeyManagementState, ManualSnapshot, NodeRow, NotificationQueue, ObjectRow,
     PendingChangeRow, PendingEnrollment, PersonalKeys, PrincipalId, PrincipalRow, ReadLease,
     RetentionState, Session, SnapshotRestoreRow, SnapshotRow, SsoState, TaskTable, TimeFreeze,
     UploadLease, VoterChangeRow,
@@ -85,7 +85,7 @@ pub struct State {
     pub(crate) pending_changes: OrdMap<LogIndex, Arc<PendingChangeRow>>,
     pub(crate) change_delay: ChangeDelay,
     /// Holds by cluster and backup. May include expired holds.
-    pub(crate) holds: OrdMap<(ClusterId, Sequence), Hold>,
+    pub(crate) holds: OrdMap<HoldKey, Hold>,
     /// Key erasure records, by the ID of the change that deleted the cluster.
     pub(crate) erasures: OrdMap<LogIndex, Arc<Erasure>>,
     /// Former CAs and the state of a CA rotation.

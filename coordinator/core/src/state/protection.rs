@@ -7,8 +7,8 @@ use proto_types::{ClusterId, LogTime};
 
 use super::State;
 use crate::model::{
-    AgentSchedules, BackupCoverage, Cluster, Completeness, CronSchedule, DrillHistory,
-    RetentionPolicyDefinition, SourceCoverage,
+    AgentSchedules, BackupCoverage, Cluster, Completeness, CronSchedule, DrillHistory, Labels,
+    ProtectionSettings, RetentionPolicyDefinition, SourceCoverage,
 };
 
 /// The shortest time that a drill may be late before it is overdue.
@@ -55,6 +55,30 @@ impl State {
             }
         }
         plan
+    }
+
+    /// Returns the setting that would be weaker if a cluster had `labels`, under the active or the
+    /// pending policies.
+    pub fn weakened_by_labels(&self, labels: &Labels, cluster: &Cluster) -> Option<&'static str> {
+        if self.labels_keep_less(labels, cluster) {
+            return Some("retention");
+        }
+        self.all_policies().flatten().find_map(|policies| {
+            let of = |labels| policies.matching(labels).map(|policy| &policy.protection);
+            let is_longer = |seconds: fn(&ProtectionSettings) -> u64| {
+                let shortest = |labels| of(labels).map(seconds).filter(|it| *it > 0).min();
+                shortest(labels).unwrap_or(u64::MAX) > shortest(&cluster.labels).unwrap_or(u64::MAX)
+            };
+            let loses_schedule = of(&cluster.labels).any(|old| {
+                !old.schedule.is_empty() && of(labels).all(|new| new.schedule != old.schedule)
+            });
+            let settings = [
+                (loses_schedule, "schedule"),
+                (is_longer(|it| it.rpo_seconds), "RPO"),
+                (is_longer(|it| it.drill_seconds), "drills"),
+            ];
+            settings.into_iter().find_map(|(is_weaker, name)| is_weaker.then_some(name))
+        })
     }
 
     /// Returns when a cluster's sources were backed up. Until the first commit that records this, it

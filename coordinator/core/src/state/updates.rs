@@ -1,4 +1,4 @@
-//! Computes watch events for clusters, backups, findings and holds.
+//! Computes watch events for clusters, backups, findings, holds and tasks.
 //!
 //! Events come from comparing the rows before and after a log entry, so command handlers do not
 //! have to emit them.
@@ -7,12 +7,13 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
-use proto_types::{ClusterId, LeaseId, Sequence};
+use proto_types::{ClusterId, LeaseId, LogIndex, Sequence};
 
 use super::State;
 use super::bucket::BundleCounts;
 use crate::model::{
-    BackupRow, Cluster, Finding, FindingKey, FindingScope, Hold, PrincipalId, PrincipalRow,
+    BackupRow, Cluster, Finding, FindingKey, FindingScope, Hold, HoldKey, PrincipalId,
+    PrincipalRow, TaskKind, TaskRun,
 };
 
 /// One change to the watched rows.
@@ -46,6 +47,10 @@ pub enum StateUpdateKind {
     FindingCleared(FindingKey, Arc<Finding>),
     /// A hold was created or extended.
     Hold(Sequence, Hold),
+    /// A hold was released before it expired.
+    HoldReleased(Sequence, Hold),
+    /// The cluster's run of a task was created, or changed its state.
+    TaskRun(LogIndex, TaskKind, TaskRun),
 }
 
 /// Identifies a log history, because the same index can refer to different entries in different
@@ -75,7 +80,8 @@ pub struct WatchSnapshot {
     clusters: OrdMap<ClusterId, Arc<Cluster>>,
     backups: OrdMap<(ClusterId, Sequence), Arc<BackupRow>>,
     findings: OrdMap<FindingKey, Arc<Finding>>,
-    holds: OrdMap<(ClusterId, Sequence), Hold>,
+    holds: OrdMap<HoldKey, Hold>,
+    runs: OrdMap<(ClusterId, LogIndex), TaskRun>,
     principals: OrdMap<PrincipalId, Arc<PrincipalRow>>,
 }
 
@@ -94,6 +100,7 @@ impl State {
             backups: self.backups.clone(),
             findings: self.findings.clone(),
             holds: self.holds.clone(),
+            runs: self.tasks.runs.clone(),
             principals: self.principals.clone(),
         }
     }
@@ -120,6 +127,7 @@ impl WatchSnapshot {
             None => Some(StateUpdate { cluster: None, what }),
         };
         let rest = self.backup_updates(now).into_iter().chain(self.hold_updates(now));
+        let rest = rest.chain(self.run_updates(now));
         let rest =
             rest.map(|(cluster, what)| (Some(cluster), what)).chain(self.finding_updates(now));
         updates.extend(rest.filter_map(of));
@@ -194,6 +202,20 @@ impl WatchSnapshot {
         self.holds.diff(&now.holds).filter_map(|item| match item {
             DiffItem::Add(key, hold) | DiffItem::Update { new: (key, hold), .. } => {
                 Some((key.0, StateUpdateKind::Hold(key.1, hold.clone())))
+            }
+            DiffItem::Remove(key, hold) => (hold.until > now.time)
+                .then(|| (key.0, StateUpdateKind::HoldReleased(key.1, hold.clone()))),
+        })
+    }
+
+    fn run_updates<'a>(
+        &'a self,
+        now: &'a State,
+    ) -> impl Iterator<Item = (ClusterId, StateUpdateKind)> + 'a {
+        self.runs.diff(&now.tasks.runs).filter_map(|item| match item {
+            DiffItem::Update { old: (_, old), new: (_, new) } if old.state == new.state => None,
+            DiffItem::Add(key, run) | DiffItem::Update { new: (key, run), .. } => {
+                Some((key.0, StateUpdateKind::TaskRun(key.1, now.task(key.1)?.kind, run.clone())))
             }
             DiffItem::Remove(..) => None,
         })

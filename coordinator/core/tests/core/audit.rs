@@ -108,7 +108,7 @@ pub(crate) fn requests() -> Vec<(String, Request)> {
     numbered
         .map(|((name, sender, command), number)| {
             let time = LogTime::from_millis(1_700_000_000_000 + number);
-            (name, Request { session: None, time, sender, command })
+            (name, Request { session: None, digest: 0, time, sender, command })
         })
         .collect()
 }
@@ -284,6 +284,8 @@ fn audit_action_table_is_complete_and_stable() {
     let expected = [
         ("init-fleet", "init_fleet", "always"),
         ("hold-point", "hold_point", "always"),
+        ("release-hold", "set_releasable_hold", "always"),
+        ("hold-releasably", "set_releasable_hold", "always"),
         ("apply-policy", "set_policies", "always"),
         ("label-cluster", "set_labels", "always"),
         ("remove-points", "remove_points", "always"),
@@ -386,6 +388,7 @@ fn audit_skips_duplicates_and_records_session_errors() {
     let mut ask = |number| {
         let request = Request {
             session: Some((session(1), number)),
+            digest: 0,
             sender: Some(user("ann")),
             ..world.request(register(2))
         };
@@ -401,6 +404,7 @@ fn audit_skips_duplicates_and_records_session_errors() {
     for _ in 0..2 {
         let request = Request {
             session: Some((session(1), 1)),
+            digest: 0,
             sender: Some(agent(1)),
             ..world.request(open_upload(
                 1,

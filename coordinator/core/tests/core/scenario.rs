@@ -111,7 +111,7 @@ impl CoreTestWorld {
 
     pub(crate) fn request(&self, command: Command) -> Request {
         let time = LogTime::from_millis(self.now_ms);
-        Request { session: None, time, sender: None, command }
+        Request { session: None, digest: 0, time, sender: None, command }
     }
 
     pub(crate) fn apply(&mut self, request: &Request) -> ApplyResult {

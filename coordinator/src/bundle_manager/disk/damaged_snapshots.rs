@@ -82,8 +82,13 @@ mod tests {
     }
 
     fn run(state: &mut State, command: Command) {
-        let request =
-            Request { session: None, time: LogTime::from_millis(5), sender: None, command };
+        let request = Request {
+            session: None,
+            digest: 0,
+            time: LogTime::from_millis(5),
+            sender: None,
+            command,
+        };
         let voters = Voters::of([THIS].into());
         let log = LogContext { index: LogIndex::new(1), voters: &voters };
         let applied = apply(state, &request, &log);

@@ -25,7 +25,7 @@ const VERDICTS_ENTRY_BYTES_MAX: usize = 1 << 20;
 /// Builds a state machine request for a client session or, without one, for the coordinators
 /// themselves.
 pub(crate) const fn core_request(session: Option<(SessionId, u64)>, command: Command) -> Request {
-    Request { session, time: LogTime::ZERO, sender: None, command }
+    Request { session, digest: 0, time: LogTime::ZERO, sender: None, command }
 }
 
 impl RaftNode {
@@ -305,7 +305,7 @@ mod tests {
             held: Vec::new(),
             loss: None,
         });
-        Request { session: None, time: LogTime::ZERO, sender: None, command }
+        Request { session: None, digest: 0, time: LogTime::ZERO, sender: None, command }
     }
 
     #[test]

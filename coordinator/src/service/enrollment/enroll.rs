@@ -153,6 +153,9 @@ impl JoinService {
             let what = format!("the token is for cluster {name}, not {:?}", message.name);
             return Err(ApiError::new(Code::WrongCluster, what));
         }
+        if let EnrollGrant::Cluster { cluster, .. } = grant {
+            super::require_no_deletion(state, *cluster)?;
+        }
         // The key is public, so it authenticates nothing. The agent registers its own key when it
         // begins a lineage, and that needs approval (K3).
         let registered = match grant {
@@ -251,6 +254,7 @@ impl JoinService {
 
 pub(crate) const fn role_of(role: UserRole) -> Role {
     match role {
+        UserRole::Automation => Role::Automation,
         UserRole::Viewer => Role::Viewer,
         UserRole::Operator => Role::Operator,
         UserRole::Admin => Role::Admin,

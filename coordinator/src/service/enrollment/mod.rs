@@ -9,8 +9,9 @@ mod list;
 mod sso_login;
 
 use coordinator_core::{
-    ClusterLimit, Command, CreateEnrollToken, DecideEnrollment, EnrollGrant, Outcome, PrincipalId,
-    RecordCertificate, RevokeEnrollToken, RevokeParty, SetClusterLimit, State, UserRole,
+    ClusterLimit, Command, CreateEnrollToken, DecideEnrollment, EnrollGrant, Outcome,
+    PendingChange, PrincipalId, RecordCertificate, RevokeEnrollToken, RevokeParty, SetClusterLimit,
+    State, UserRole,
 };
 use proto::authority::{CertificateTerms, certificate_digest};
 use proto::identity::{Identity, Role};
@@ -22,18 +23,34 @@ use tonic::Request;
 use super::ServiceContext;
 use super::request::adapter::grpc_service;
 use super::request::{cluster_limit, convert, selection};
-use crate::auth::Caller;
 use crate::auth::authority::Authority;
 use crate::auth::sso_allowlist::AdminAction;
+use crate::auth::{Caller, automation};
 use crate::raft::core_request;
+
+const TOKEN_TTL_MS_DEFAULT: u64 = 2 * 3_600_000;
 
 pub(crate) struct EnrollmentService(pub(crate) ServiceContext);
 
+/// Refuses to enroll a cluster whose deletion is pending, which would erase the new backups too.
+fn require_no_deletion(state: &State, cluster: ClusterId) -> Result<(), ApiError> {
+    let deletion = PendingChange::DeleteCluster { cluster };
+    let Some((id, _)) = state.pending_changes().find(|(_, row)| row.what == deletion) else {
+        return Ok(());
+    };
+    let message = format!(
+        "cannot enroll this cluster name while its deletion is pending, because that would also erase \
+         the new backups; to keep the existing backups, run `strongroom pending cancel {id}` first, or \
+         else wait for the deletion or choose another name"
+    );
+    Err(ApiError::new(Code::Conflict, message))
+}
+
 fn role_of(word: &str) -> Result<UserRole, ApiError> {
-    [UserRole::Viewer, UserRole::Operator, UserRole::Admin]
+    UserRole::ALL
         .into_iter()
         .find(|role| role.as_str() == word)
-        .ok_or_else(|| convert::invalid("role: expected viewer, operator or admin"))
+        .ok_or_else(|| convert::invalid("role: expected viewer, operator, admin or automation"))
 }
 
 fn grant_of(message: &v1::CreateEnrolTokenRequest, id: ClusterId) -> Result<EnrollGrant, ApiError> {
@@ -79,11 +96,14 @@ impl ServiceContext {
         if let Ok(known) = selection::cluster(&state, &message.cluster) {
             message.cluster.clone_from(&known.name);
         }
+        if let Some(known) = state.cluster_named(&message.cluster) {
+            require_no_deletion(&state, known.id)?;
+        }
         let command = Command::CreateEnrollToken(Box::new(CreateEnrollToken {
             token,
             grant: grant_of(&message, ClusterId::random(&*self.env.random))?,
-            count: message.count,
-            ttl_ms: message.ttl_ms,
+            count: message.count.max(1),
+            ttl_ms: if message.ttl_ms == 0 { TOKEN_TTL_MS_DEFAULT } else { message.ttl_ms },
         }));
         let (cluster, expires) = match self.write(message.write_id.as_ref(), command).await? {
             Outcome::EnrollTokenCreated { cluster, expires } => (cluster, expires),
@@ -115,11 +135,11 @@ impl ServiceContext {
         let has_token = !message.token_hash.is_empty();
         let state = self.view(false).await?.state;
         caller.admin("revoke a certificate", AdminAction::Revoke(&message, &state))?;
-        if message.cluster.is_empty() {
+        if message.cluster.is_empty() && !caller.is_automation() {
             cluster_limit::require_unlimited(&state, "revoke a user or a token")?;
         }
         let party = match (message.cluster.as_str(), message.operator.as_str(), has_token) {
-            ("", "", true) => return self.revoke_token(&message).await,
+            ("", "", true) => return self.revoke_token(caller, &message).await,
             (name, "", false) if !name.is_empty() => {
                 PrincipalId::Agent(selection::cluster(&state, name)?.id)
             }
@@ -154,12 +174,17 @@ impl ServiceContext {
 
     async fn revoke_token(
         &self,
+        caller: &Caller,
         message: &v1::RevokeRequest,
     ) -> Result<v1::RevokeResponse, ApiError> {
         let id = <[u8; 8]>::try_from(&message.token_hash[..])
             .map_err(|_| convert::invalid("token_hash: expected 8 bytes"))?;
-        let state = self.view(false).await?.state;
-        let token = state.enroll_tokens().map(|(hash, _)| *hash).find(|hash| hash.starts_with(&id));
+        // A cluster limit hides all tokens, but automation may revoke its own.
+        let (state, user) = (self.raft.read().await?.state, cluster_limit::current_user());
+        let tokens = state
+            .enroll_tokens()
+            .filter(|(_, token)| !caller.is_automation() || user.as_ref() == Some(&token.creator));
+        let token = tokens.map(|(hash, _)| *hash).find(|hash| hash.starts_with(&id));
         let token = token.ok_or_else(|| {
             ApiError::new(
                 Code::NothingMatches,
@@ -275,8 +300,18 @@ impl EnrollmentService {
     ) -> Result<v1::CreateEnrolTokenResponse, ApiError> {
         let caller = self.0.caller(&request)?;
         let message = request.into_inner();
-        if message.recovery_signature.is_empty() {
-            caller.admin("create an enrollment token", AdminAction::CreateToken(&message))?;
+        if message.recovery_signature.is_empty() || caller.is_automation() {
+            let what = match caller.is_automation() {
+                true => "create a token for anything but one new cluster",
+                false => "create an enrollment token",
+            };
+            caller.admin(what, AdminAction::CreateToken(&message))?;
+            if caller.is_automation() {
+                let (state, now) =
+                    (self.0.raft.read().await?.state, self.0.raft.log_time_now().await);
+                let user = cluster_limit::current_user().unwrap_or_default();
+                automation::check_token(&state, &user, &message, now)?;
+            }
             if message.again && message.cluster.is_empty() && is_sso_user_name(&message.operator) {
                 return self.0.reset_sso_user(message).await;
             }

@@ -97,16 +97,22 @@ pub(crate) fn status(
     state: &State,
     cluster: &Cluster,
     stored: &BTreeMap<ClusterId, u64>,
-    StatusInputs { look, fleet_findings, aged, now }: &StatusInputs,
+    inputs: &StatusInputs,
 ) -> v1::ClusterStatus {
     let backup = |row| {
-        convert::with_bucket_seen_time(state, row, look, convert::backup(state, row, cluster))
+        convert::with_bucket_seen_time(
+            state,
+            row,
+            &inputs.look,
+            convert::backup(state, row, cluster),
+        )
     };
     let newest_complete = state.newest_complete_backup(&cluster.id).map(backup);
     let is_unchecked =
         newest_complete.as_ref().is_some_and(|it| it.bucket_bundles > 0 && it.bucket_seen_ms == 0);
-    let fleet_findings: Vec<&str> = fleet_findings.iter().map(String::as_str).collect();
-    let evaluation = aged.evaluate_protection(cluster, &fleet_findings, is_unchecked, *now);
+    let fleet_findings: Vec<&str> = inputs.fleet_findings.iter().map(String::as_str).collect();
+    let evaluation =
+        inputs.aged.evaluate_protection(cluster, &fleet_findings, is_unchecked, inputs.now);
     v1::ClusterStatus {
         verdict: Some(evaluation.verdict.into()),
         cluster: Some(convert::cluster(state, cluster)),

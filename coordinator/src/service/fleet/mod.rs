@@ -3,7 +3,7 @@
 
 mod bundle_location;
 mod client_addresses;
-mod lists;
+pub(super) mod lists;
 mod snapshot;
 mod time;
 
@@ -33,6 +33,16 @@ const BUCKET_LISTING_MAX_AGE: Duration = Duration::from_secs(30);
 
 pub(crate) struct FleetService(pub(crate) ServiceContext);
 
+impl ServiceContext {
+    pub(super) async fn status_inputs(&self, state: &State) -> lists::StatusInputs {
+        let (aged, now) = self.raft.state_for_ages(state);
+        let look = self.bundle_manager.recent_bucket_listing(BUCKET_LISTING_MAX_AGE).await;
+        let unfiltered = self.raft.local().state;
+        let kinds = unfiltered.critical_fleet_findings().into_iter().map(str::to_owned);
+        lists::StatusInputs { look, fleet_findings: kinds.collect(), aged, now }
+    }
+}
+
 impl FleetService {
     async fn status(
         &self,
@@ -44,7 +54,7 @@ impl FleetService {
         let state = &view.state;
         let (mut clusters, mut findings) = (Vec::new(), Vec::new());
         if !brief {
-            let inputs = self.status_inputs(state).await;
+            let inputs = self.0.status_inputs(state).await;
             let stored = lists::stored_bytes_by_cluster(state);
             clusters
                 .extend(state.clusters().map(|row| lists::status(state, row, &stored, &inputs)));
@@ -94,14 +104,6 @@ impl FleetService {
             has_policies: state.policies().is_some_and(|policies| !policies.list.is_empty()),
             cluster_limit: limit.map(ToString::to_string).unwrap_or_default(),
         })
-    }
-
-    async fn status_inputs(&self, state: &State) -> lists::StatusInputs {
-        let (aged, now) = self.0.raft.state_for_ages(state);
-        let look = self.0.bundle_manager.recent_bucket_listing(BUCKET_LISTING_MAX_AGE).await;
-        let unfiltered = self.0.raft.local().state;
-        let kinds = unfiltered.critical_fleet_findings().into_iter().map(str::to_owned);
-        lists::StatusInputs { look, fleet_findings: kinds.collect(), aged, now }
     }
 
     async fn register(
@@ -206,7 +208,7 @@ impl FleetService {
         self.0.caller(&request)?.require_user("view the fleet's status", Role::Viewer)?;
         let message = request.get_ref();
         let view = self.0.view(message.stale).await?;
-        let inputs = self.status_inputs(&view.state).await;
+        let inputs = self.0.status_inputs(&view.state).await;
         let mut page = lists::statuses(&view.state, &inputs, message)?;
         let clusters = page.rows.iter_mut().filter_map(|row| row.cluster.as_mut());
         self.0.add_agents(&view.state, clusters);

@@ -7,7 +7,7 @@ mod verdicts;
 use std::sync::Arc;
 
 use coordinator_core::limits::LABEL_BYTES_MAX;
-use coordinator_core::{Command, Outcome, SetLabels, SetPolicies};
+use coordinator_core::{Command, Labels, Outcome, SetLabels, SetPolicies};
 use futures::FutureExt;
 use proto::identity::Role;
 use proto::v1::policies_server::Policies;
@@ -20,6 +20,7 @@ use super::ServiceContext;
 use super::request::adapter::grpc_service;
 use super::request::{cluster_limit, convert, selection};
 use crate::auth::sso_allowlist::AdminAction;
+use crate::auth::{Caller, automation};
 use crate::state::applied::AppliedStateView;
 
 use crate::streams::ReceiverStreamOf;
@@ -73,16 +74,17 @@ impl ServiceContext {
 
     async fn label_cluster(
         &self,
+        caller: &Caller,
         message: v1::LabelClusterRequest,
     ) -> Result<v1::LabelClusterResponse, ApiError> {
-        let before =
-            selection::cluster(&self.view(false).await?.state, &message.cluster_name)?.clone();
+        let state = self.view(false).await?.state;
+        let before = selection::cluster(&state, &message.cluster_name)?;
         let cluster = before.id;
         let not_there = message.remove.iter().filter(|key| !before.labels.contains_key(*key));
         let not_there = not_there.cloned().collect();
         let (set, remove) =
             (message.set.into_iter().collect(), message.remove.into_iter().collect());
-        let command = SetLabels { cluster, set, remove };
+        let mut command = SetLabels { cluster, set, remove, checked: Labels::new() };
         if command.set.is_empty() && command.remove.is_empty() {
             return Err(convert::invalid("set, remove: specify at least one label"));
         }
@@ -94,6 +96,17 @@ impl ServiceContext {
             return Err(convert::invalid(format!(
                 "the labels exceed the limit of {LABEL_BYTES_MAX} bytes"
             )));
+        }
+        let labels = command.applied_to(&before.labels);
+        // The command would withdraw a pending change of the labels.
+        if labels == before.labels {
+            let (change, labels) = (Some(Default::default()), labels.into_iter().collect());
+            return Ok(v1::LabelClusterResponse { change, labels, not_there });
+        }
+        if caller.is_automation() {
+            let user = cluster_limit::current_user().unwrap_or_default();
+            automation::check_labels(&state, self.config.sso.as_ref(), &user, before, &labels)?;
+            command.checked.clone_from(&before.labels);
         }
         let command = Command::SetLabels(Box::new(command));
         let (change, view) = self.change_retention(message.write_id.as_ref(), command).await?;
@@ -227,8 +240,9 @@ impl PoliciesService {
         &self,
         request: Request<v1::LabelClusterRequest>,
     ) -> Result<v1::LabelClusterResponse, ApiError> {
-        self.0.caller(&request)?.admin("change a cluster's labels", AdminAction::LabelCluster)?;
-        self.0.label_cluster(request.into_inner()).await
+        let caller = self.0.caller(&request)?;
+        caller.admin("change a cluster's labels", AdminAction::LabelCluster)?;
+        self.0.label_cluster(&caller, request.into_inner()).await
     }
 
     async fn judge_points(

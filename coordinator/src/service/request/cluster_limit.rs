@@ -10,9 +10,9 @@ use std::sync::Arc;
 use coordinator_core::{ClusterLimit, State};
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use proto::ApiError;
 use proto::identity::Principal;
-use proto_types::{ClusterId, Code};
+use proto::{ApiError, EncodedRequest};
+use proto_types::{ClusterId, Code, Sha256};
 use tonic::{Request, Response, Status};
 
 use crate::audit::{AuditContext, audit_event_name};
@@ -22,8 +22,25 @@ use crate::service::ServiceContext;
 use crate::state::applied::AppliedStateView;
 
 tokio::task_local! {
-    /// The name of the user who sent the current request. Spawned tasks do not inherit it.
-    static USER: String;
+    /// The current request, if a user sent it. Spawned tasks do not inherit it.
+    static CALL: UserCall;
+}
+
+struct UserCall {
+    user: String,
+    method: &'static str,
+    message: EncodedRequest,
+}
+
+/// Returns a hash of the current request and its user, or zero if the caller is not a user.
+pub(crate) fn request_digest() -> u64 {
+    let digest = CALL.try_with(|UserCall { user, method, message }| {
+        let head = format!("{user} {method}\0");
+        let parts = [vec![head.as_bytes()], message.sorted_fields()].concat();
+        let hash = Sha256::digest_parts(&parts);
+        u64::from_be_bytes(std::array::from_fn(|at| hash[at])).max(1)
+    });
+    digest.unwrap_or(0)
 }
 
 /// How a gRPC method treats a user who has a cluster limit.
@@ -39,12 +56,12 @@ pub(crate) enum LimitedUsers {
 
 /// Returns the cluster limit of the current request's user.
 pub(crate) fn current(state: &State) -> Option<&ClusterLimit> {
-    USER.try_with(|user| state.cluster_limit(user)).ok().flatten().map(AsRef::as_ref)
+    CALL.try_with(|call| state.cluster_limit(&call.user)).ok().flatten().map(AsRef::as_ref)
 }
 
 /// Returns the name of the current request's user, or `None` if the caller is not a user.
 pub(crate) fn current_user() -> Option<String> {
-    USER.try_with(Clone::clone).ok()
+    CALL.try_with(|call| call.user.clone()).ok()
 }
 
 /// Returns a user's cluster limit as a label selector, which is empty if there is none.
@@ -78,17 +95,18 @@ pub(crate) fn require_unlimited(state: &State, action: &str) -> Result<(), ApiEr
 }
 
 impl ServiceContext {
-    /// Returns the caller if it is a user. The handler reports any authentication error.
-    pub(crate) fn user_of<T>(&self, request: &Request<T>) -> Option<Caller> {
+    /// Returns the caller and its message if it is a user. The handler reports any authentication error.
+    pub(crate) fn user_of<T>(&self, request: &Request<T>) -> Option<(Caller, EncodedRequest)> {
         let caller = Caller::of(request, self.config.fleet.id).ok();
-        caller.filter(|caller| matches!(caller.party(), Principal::User { .. }))
+        let user = caller.filter(|caller| matches!(caller.party(), Principal::User { .. }))?;
+        Some((user, request.extensions().get().cloned().unwrap_or_default()))
     }
 
     /// Runs a gRPC method like [`Self::handle_rpc`], under the cluster limit of `user`.
     pub(crate) fn handle_limited_rpc<'a, T: Send + 'a>(
         &'a self,
         (method, limited_users): (&'static str, LimitedUsers),
-        user: Option<Caller>,
+        user: Option<(Caller, EncodedRequest)>,
         work: BoxFuture<'a, Result<T, ApiError>>,
     ) -> BoxFuture<'a, Result<Response<T>, Status>> {
         self.handle_rpc_boxed(method, user.map(|user| (limited_users, user)), work).boxed()
@@ -98,13 +116,13 @@ impl ServiceContext {
     pub(crate) fn under_limit<'a>(
         &'a self,
         method: &'static str,
-        user: Option<(LimitedUsers, Caller)>,
+        user: Option<(LimitedUsers, (Caller, EncodedRequest))>,
         work: BoxFuture<'a, Result<(), ApiError>>,
     ) -> BoxFuture<'a, Result<(), ApiError>> {
-        let Some((limited_users, user)) = user else { return work };
+        let Some((limited_users, (user, message))) = user else { return work };
         let Principal::User { name, .. } = user.party().clone() else { return work };
         let admitted = self.admit_user((method, limited_users), name.clone(), user);
-        Box::pin(USER.scope(name, async move {
+        Box::pin(CALL.scope(UserCall { user: name, method, message }, async move {
             admitted.await?;
             work.await
         }))
@@ -121,9 +139,10 @@ impl ServiceContext {
             let mut state = self.raft.local().state;
             AuditContext::set_sender(user.sender(self.config.node_id));
             user.require_valid(&state, self.env.clock.now())?;
+            user.require_method(method)?;
             // A follower may not have applied the user's enrollment or latest limit yet. A filtered
             // method gets the latest limit with its own read.
-            let is_refused = limited_users == LimitedUsers::Refused;
+            let is_refused = limited_users == LimitedUsers::Refused && !user.is_automation();
             if (is_refused && !self.raft.status().is_leader)
                 || state.caller_limit(&name, user.generation()).is_err()
             {

@@ -87,6 +87,7 @@ pub(crate) fn hold(cluster: &Cluster, sequence: Sequence, row: &Hold) -> v1::Hel
         by: row.by.clone(),
         since_ms: row.since.as_millis(),
         finding: String::new(),
+        releasable: row.is_releasable,
     }
 }
 

@@ -33,6 +33,9 @@ pub enum UserCommand {
   # Invite a user who sees only the production clusters
   strongroom user add carol --role operator -l env=prod
 
+  # Invite a controller that manages the edge clusters
+  strongroom user add edge-controller --role automation -l fleet=edge
+
   # Replace a user's lost certificate
   strongroom user add bob --role viewer --again
 
@@ -100,6 +103,8 @@ pub enum RoleArg {
     Operator,
     /// Can also manage users, clusters, coordinators, keys and retention
     Admin,
+    /// For programs: can only enroll, label, back up, hold and revoke clusters, and read their status
+    Automation,
 }
 
 /// Arguments of `user add`.
@@ -221,7 +226,7 @@ async fn add(mut arguments: AddArgs, context: &Context) -> Result<()> {
             false => "",
         };
         Error::usage("the user's role is missing")
-            .with_remedy(format!("pass --role viewer, --role operator or --role admin{sso}"))
+            .with_remedy(format!("pass --role with viewer, operator, admin or automation{sso}"))
     })?;
     let limit = parse_limit(&arguments.selector)?;
     let maker =
@@ -230,6 +235,7 @@ async fn add(mut arguments: AddArgs, context: &Context) -> Result<()> {
         RoleArg::Viewer => "viewer",
         RoleArg::Operator => "operator",
         RoleArg::Admin => "admin",
+        RoleArg::Automation => "automation",
     };
     let wanted = EnrollTokenSpec {
         operator: arguments.name,

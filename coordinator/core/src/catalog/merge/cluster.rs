@@ -423,9 +423,9 @@ impl<'a> ClusterCatalog<'a> {
                 state.principals.insert(agent, theirs.clone());
             }
             for (sequence, hold) in record.holds_of(&id) {
-                let key = (id, current(record, sequence)[0]);
+                let key = hold.key(id, current(record, sequence)[0]);
                 let is_longer = state.holds.get(&key).is_none_or(|ours| ours.until < hold.until);
-                if is_longer && state.backups.contains_key(&key) {
+                if is_longer && state.backups.contains_key(&(id, key.1)) {
                     state.holds.insert(key, hold.clone());
                 }
             }
@@ -461,8 +461,8 @@ fn replace_wraps(backup: &mut BackupRow, wraps: BundleId) {
 /// so they keep the original number.
 fn renumber_references(state: &mut State, id: ClusterId, current: impl Fn(Sequence) -> Sequence) {
     let before = state.clone();
-    let holds = before.holds.iter().map(|((cluster, number), hold)| {
-        ((*cluster, if *cluster == id { current(*number) } else { *number }), hold.clone())
+    let holds = before.holds.iter().map(|((cluster, number, _), hold)| {
+        (hold.key(*cluster, if *cluster == id { current(*number) } else { *number }), hold.clone())
     });
     state.holds = holds.collect();
     for (key, finding) in before.findings_of(FindingScope::Cluster(id)) {

@@ -426,11 +426,11 @@ fn add(state: &mut State, row: StateRow, is_first: bool) -> Result<(), DecodeErr
         StateRow::Lineage(row) => insert_row(&mut state.keys.lineages, row)?,
         StateRow::ReplacedWraps(row) => insert_row(&mut state.keys.replaced, row)?,
         StateRow::Hold(row) => {
-            let ((cluster, sequence), hold) = Hold::from_entry(ROW, row)?;
-            if state.backup(&cluster, sequence).is_none() {
+            let (key, hold) = Hold::from_entry(ROW, row)?;
+            if state.backup(&key.0, key.1).is_none() {
                 return Err(contradiction("a hold has no backup"));
             }
-            insert_unique(&mut state.holds, (cluster, sequence), hold)?;
+            insert_unique(&mut state.holds, key, hold)?;
         }
         StateRow::Erasure(row) => insert_row(&mut state.erasures, row)?,
         StateRow::FormerAuthority(row) => {

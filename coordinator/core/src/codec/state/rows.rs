@@ -197,6 +197,7 @@ wire_messages! {
         uint64 last_used = 2;
         uint64 forgotten = 3;
         list<WireResult> results = 4;
+        repeated<uint64> digests = 5;
     }
 
     message WireResult for u64 => Outcome {
@@ -259,6 +260,17 @@ wire_messages! {
         uint64 lost_backups = 10;
     }
 }
+
+// Each request number is followed by its digest.
+wire_value!(
+    OrdMap<u64, u64> as Vec<u64>,
+    |digests| digests.iter().flat_map(|(number, digest)| [*number, *digest]).collect(),
+    |at, wire| {
+        let digests: OrdMap<u64, u64> = wire.chunks_exact(2).map(|it| (it[0], it[1])).collect();
+        at.require(digests.len() * 2 == wire.len())?;
+        Ok(digests)
+    }
+);
 
 // A session's results are accepted in any order, but each number only once.
 wire_value!(

@@ -59,6 +59,14 @@ pub(crate) fn set(
     }
     state.cluster_limits.insert(user.clone(), Arc::new(limit.clone()));
     state.end_privileged_tokens_of(user);
+    if state.principal(&PrincipalId::User(user.clone())).and_then(|row| row.role)
+        == Some(UserRole::Automation)
+    {
+        state.end_tokens(|token| {
+            token.creator == *user
+                && matches!(&token.grant, EnrollGrant::Cluster { labels, .. } if !limit.matches(labels))
+        });
+    }
     Ok(Outcome::ClusterLimitSet)
 }
 

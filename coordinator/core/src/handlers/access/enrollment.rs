@@ -302,7 +302,7 @@ fn enroll_new_cluster(
     if name.parse::<ClusterId>().is_ok() {
         return Err(Refusal::InvalidField { field: Field::UnreviewedClusterName });
     }
-    if is_name_claimed(state, name, context.now) {
+    if state.is_name_claimed(name, None, context.now) {
         return Err(Refusal::ClusterNameUnavailable { name: name.clone() });
     }
     if state.cluster(&cluster).is_some() || state.enrollments.contains_key(&cluster) {
@@ -319,18 +319,6 @@ fn enroll_new_cluster(
     let party = PrincipalId::Agent(cluster);
     let generation = start_generation(state, context.now, party, None, enrolled, command.ends);
     Ok(Outcome::Enrolled { cluster: Some(cluster), generation })
-}
-
-/// Returns whether a cluster name is registered, waiting for approval, or reserved by an unused
-/// token. A cluster stays registered while it is revoked or its deletion is pending.
-fn is_name_claimed(state: &State, name: &str, now: LogTime) -> bool {
-    let reserves = |token: &EnrollToken| {
-        token.is_open(now)
-            && matches!(&token.grant, EnrollGrant::Cluster { name: reserved, .. } if reserved == name)
-    };
-    state.cluster_named(name).is_some()
-        || state.pending_enrollments().any(|(_, row)| !row.rejected && row.name == name)
-        || state.enroll_tokens().any(|(_, token)| reserves(token))
 }
 
 /// Revokes a token. Its row stays until it expires, so that the audit log attributes later attempts

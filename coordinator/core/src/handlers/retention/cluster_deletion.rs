@@ -5,7 +5,6 @@
 
 use proto_types::{BundleId, ClusterId, LogIndex, Sequence};
 
-use super::holds;
 use crate::handlers::access::enrollment;
 use crate::handlers::bundles::leases;
 use crate::handlers::clusters::tasks;
@@ -59,7 +58,7 @@ pub(crate) fn delete_cluster(
     let accepted = std::mem::take(&mut state.accepted_findings).into_iter();
     state.accepted_findings =
         accepted.filter(|key| key.scope != FindingScope::Cluster(*cluster)).collect();
-    holds::forget(state, cluster);
+    state.remove_holds(*cluster, |_, _| true);
     tasks::forget(state, *cluster);
     state.coverage.remove(cluster);
     state.drills.remove(cluster);

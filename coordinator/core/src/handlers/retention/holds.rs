@@ -1,7 +1,7 @@
 //! Holds, which protect a backup from deletion until a date.
 //!
-//! A hold can be extended, but no user can shorten it. It expires by log time, and not while time
-//! is frozen.
+//! A backup has at most one fixed hold, which anyone can extend and nobody can shorten, and one
+//! releasable hold for each user. Holds expire by log time, and not while time is frozen.
 
 use proto_types::{ClusterId, LogTime};
 
@@ -9,49 +9,54 @@ use crate::command::HoldBackup;
 use crate::handlers::context::ApplyContext;
 use crate::levels::RETENTION_LEVEL;
 use crate::limits::{HOLD_MS_MAX, HOLDS_PER_CLUSTER_MAX};
-use crate::model::{Actor, AuditSender, Field, Hold, Limit, Outcome, Refusal, check_limit};
+use crate::model::{
+    AccessProblem, Actor, AuditSender, Field, Hold, Limit, Outcome, Refusal, check_limit,
+};
 use crate::state::State;
 use crate::state::preconditions::require_cluster;
 
-/// Creates or extends a hold.
+/// Creates or extends a hold. A releasable one can also be shortened, or released with a time of zero.
 pub(crate) fn hold(
     state: &mut State,
     context: &ApplyContext<'_>,
     sender: Option<&AuditSender>,
     command: HoldBackup,
+    is_releasable: bool,
 ) -> Result<Outcome, Refusal> {
     let HoldBackup { cluster, sequence, until } = command;
     require_cluster(state, &cluster)?;
     if state.backup(&cluster, sequence).is_none() {
         return Err(Refusal::BackupUnknown { cluster, sequence });
     }
+    let by = match sender.map(|sender| &sender.actor) {
+        Some(Actor::User { name, .. }) => name.clone(),
+        _ if is_releasable => return Err(AccessProblem::UserNeeded.into()),
+        _ => String::new(),
+    };
     let now = context.now;
+    let hold = Hold { until, by, since: now, is_releasable };
+    let key = hold.key(cluster, sequence);
+    if is_releasable && until == LogTime::ZERO {
+        state.holds.remove(&key).ok_or(AccessProblem::NoOwnHold)?;
+        return Ok(Outcome::BackupHeld { until });
+    }
     if until <= now || until.millis_since(now) > HOLD_MS_MAX {
         return Err(Refusal::InvalidField { field: Field::HoldUntil });
     }
-    let key = (cluster, sequence);
-    if let Some(stands) = state.holds.get(&key).filter(|hold| hold.until >= until) {
+    if let Some(stands) = state.holds.get(&key).filter(|it| !is_releasable && it.until >= until) {
         return Ok(Outcome::BackupHeld { until: stands.until });
     }
     let last_backup = state.newest_backup(&cluster).map_or(now, |backup| backup.committed);
-    let still_keeps = |hold: &Hold| state.level >= RETENTION_LEVEL && hold.outlasts(last_backup);
-    let over: Vec<_> = state
-        .holds_of(&cluster)
-        .filter(|(_, hold)| hold.until <= now && !still_keeps(hold))
-        .map(|(sequence, _)| (cluster, sequence))
-        .collect();
-    for key in over {
-        state.holds.remove(&key);
-    }
+    let is_renewable = state.level >= RETENTION_LEVEL;
+    state.remove_holds(cluster, |_, it| {
+        it.until <= now && !(is_renewable && it.outlasts(last_backup))
+    });
     if !state.holds.contains_key(&key) {
-        let have = state.holds_of(&cluster).count() + 1;
-        check_limit(Limit::Holds, have, HOLDS_PER_CLUSTER_MAX)?;
+        // Each kind has its own limit, so that releasable holds cannot crowd out an agent's.
+        let alike = state.holds_of(&cluster).filter(|(_, it)| it.is_releasable == is_releasable);
+        check_limit(Limit::Holds, alike.count() + 1, HOLDS_PER_CLUSTER_MAX)?;
     }
-    let by = match sender.map(|sender| &sender.actor) {
-        Some(Actor::User { name, .. }) => name.clone(),
-        _ => String::new(),
-    };
-    state.holds.insert(key, Hold { until, by, since: now });
+    state.holds.insert(key, hold);
     Ok(Outcome::BackupHeld { until })
 }
 
@@ -63,12 +68,4 @@ pub(crate) fn require_none(
     now: LogTime,
 ) -> Result<(), Refusal> {
     if state.has_holds(cluster, now) { Err(Refusal::HoldStands) } else { Ok(()) }
-}
-
-/// Removes the expired holds of a deleted cluster.
-pub(crate) fn forget(state: &mut State, cluster: &ClusterId) {
-    let all: Vec<_> = state.holds_of(cluster).map(|(sequence, _)| (*cluster, sequence)).collect();
-    for key in all {
-        state.holds.remove(&key);
-    }
 }

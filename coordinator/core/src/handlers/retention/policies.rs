@@ -14,8 +14,8 @@ use crate::handlers::context::ApplyContext;
 use crate::handlers::pending_queue;
 use crate::handlers::pending_queue::withdraw;
 use crate::model::{
-    ActivePolicies, Actor, AuditSender, Field, Labels, Outcome, PendingChange, Refusal,
-    RetentionPolicies,
+    AccessProblem, ActivePolicies, Actor, AuditSender, Field, Labels, Outcome, PendingChange,
+    Refusal, RetentionPolicies, UserRole,
 };
 use crate::state::State;
 use crate::state::preconditions::{require_cluster, require_fleet};
@@ -60,11 +60,25 @@ pub(crate) fn set_labels(
     sender: Option<&AuditSender>,
     command: &SetLabels,
 ) -> Result<Outcome, Refusal> {
-    let by = pending_queue::require_admin(sender)?;
+    let is_automation = matches!(
+        sender.map(|sender| &sender.actor),
+        Some(Actor::User { role: UserRole::Automation, .. })
+    );
+    let by = if is_automation { "" } else { pending_queue::require_admin(sender)? };
     let cluster = require_cluster(state, &command.cluster)?;
     let labels = command.applied_to(&cluster.labels);
     registration::check_labels(&labels)?;
     let waits = state.pending_labels(&cluster.id);
+    if is_automation && waits.is_some() {
+        return Err(AccessProblem::LabelsPending.into());
+    }
+    // Two concurrent changes that each passed the checks could fail them together.
+    if is_automation
+        && (command.checked != cluster.labels
+            || state.weakened_by_labels(&labels, cluster).is_some())
+    {
+        return Err(AccessProblem::LabelsChanged.into());
+    }
     if let Some((change_id, _)) = waits.filter(|(_, waiting)| **waiting == labels) {
         return Ok(Outcome::RetentionSet { change_id: Some(change_id), withdrawn: None });
     }

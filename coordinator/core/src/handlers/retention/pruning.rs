@@ -36,9 +36,9 @@ pub(crate) fn remove(
     let needed = needed_by(pruned.iter().filter_map(|number| state.backup(&cluster.id, *number)));
     for sequence in &pruned {
         state.backups.remove(&(command.cluster, *sequence));
-        // Remove the expired hold, if there is one.
-        state.holds.remove(&(command.cluster, *sequence));
     }
+    // These holds have expired.
+    state.remove_holds(command.cluster, |sequence, _| pruned.contains(&sequence));
     for (bundle, backups) in needed {
         let row = state.bundle_mut(&bundle).expect("every needed bundle has a row");
         row.backups =

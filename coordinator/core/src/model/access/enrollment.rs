@@ -107,6 +107,11 @@ pub struct EnrollToken {
 }
 
 impl EnrollGrant {
+    /// Returns whether it enrolls a user with the automation role.
+    pub const fn is_for_automation(&self) -> bool {
+        matches!(self, Self::User { role: UserRole::Automation, .. })
+    }
+
     /// Returns whether it enrolls neither a user nor an agent of an existing cluster.
     pub const fn is_for_new_clusters(&self) -> bool {
         matches!(self, Self::Clusters { .. } | Self::Cluster { again: false, .. })
@@ -143,6 +148,8 @@ pub struct PendingEnrollment {
 /// The role that a user's certificate grants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum UserRole {
+    /// Can make only a list of calls. It sorts first, so that it never passes for another role.
+    Automation,
     /// Has read-only access.
     Viewer,
     /// Can back up and restore.
@@ -152,9 +159,13 @@ pub enum UserRole {
 }
 
 impl UserRole {
+    /// All roles.
+    pub const ALL: [Self; 4] = [Self::Automation, Self::Viewer, Self::Operator, Self::Admin];
+
     /// Returns the role name as it appears in certificates.
     pub const fn as_str(self) -> &'static str {
         match self {
+            Self::Automation => "automation",
             Self::Viewer => "viewer",
             Self::Operator => "operator",
             Self::Admin => "admin",

@@ -17,6 +17,11 @@ impl State {
         self.cluster_limits.get(user)
     }
 
+    /// Returns the limited users with their limits, including revoked users.
+    pub fn cluster_limits(&self) -> impl Iterator<Item = (&String, &ClusterLimit)> {
+        self.cluster_limits.iter().map(|(user, limit)| (user, limit.as_ref()))
+    }
+
     /// Returns the cluster limit of a user who presents a certificate of this generation.
     ///
     /// # Errors

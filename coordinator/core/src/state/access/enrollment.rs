@@ -7,8 +7,8 @@ use proto_types::{ClusterId, LogTime};
 
 use crate::levels::OFFBOARDING_LEVEL;
 use crate::model::{
-    Actor, AuditSender, EnrollToken, EnrollmentRecord, JoinToken, PendingEnrollment, PrincipalId,
-    PrincipalRow, Refusal,
+    Actor, AuditSender, EnrollGrant, EnrollToken, EnrollmentRecord, JoinToken, PendingEnrollment,
+    PrincipalId, PrincipalRow, Refusal,
 };
 use crate::state::State;
 
@@ -65,6 +65,20 @@ impl State {
     /// Returns the enrollment token with this hash.
     pub fn enroll_token(&self, hash: &[u8; 32]) -> Option<&EnrollToken> {
         self.enroll_tokens.get(hash).map(AsRef::as_ref)
+    }
+
+    /// Returns whether a cluster name is registered, waiting for approval, or reserved by an unused
+    /// token that `except` did not create. A cluster stays registered while it is revoked or its
+    /// deletion is pending.
+    pub fn is_name_claimed(&self, name: &str, except: Option<&str>, now: LogTime) -> bool {
+        let reserves = |token: &EnrollToken| {
+            token.is_open(now)
+                && except != Some(&token.creator)
+                && matches!(&token.grant, EnrollGrant::Cluster { name: reserved, .. } if reserved == name)
+        };
+        self.cluster_named(name).is_some()
+            || self.pending_enrollments().any(|(_, row)| !row.rejected && row.name == name)
+            || self.enroll_tokens().any(|(_, token)| reserves(token))
     }
 
     /// Returns the creator to record for a token, or `other` if the sender is not a user.

@@ -16,10 +16,22 @@ const LEVEL_7_PHRASES: [&str; 3] =
 impl State {
     /// Returns a cluster's holds, oldest backup first. May include expired holds.
     pub fn holds_of(&self, cluster: &ClusterId) -> impl Iterator<Item = (Sequence, &Hold)> {
-        let (first, last) = (Sequence::new(0), Sequence::new(u64::MAX));
-        self.holds
-            .range((*cluster, first)..=(*cluster, last))
-            .map(|((_, sequence), hold)| (*sequence, hold))
+        let cluster = *cluster;
+        let holds = self.holds.range((cluster, Sequence::new(0), String::new())..);
+        holds.take_while(move |(key, _)| key.0 == cluster).map(|(key, hold)| (key.1, hold))
+    }
+
+    /// Removes the holds of a cluster that `is_over` selects.
+    pub(crate) fn remove_holds(
+        &mut self,
+        cluster: ClusterId,
+        is_over: impl Fn(Sequence, &Hold) -> bool,
+    ) {
+        let over = self.holds_of(&cluster).filter(|(sequence, hold)| is_over(*sequence, hold));
+        let over: Vec<_> = over.map(|(sequence, hold)| hold.key(cluster, sequence)).collect();
+        for key in over {
+            self.holds.remove(&key);
+        }
     }
 
     /// Whether a timed hold or an open finding holds any backup of the cluster. Routine losses do not

@@ -1,5 +1,6 @@
 //! Tests for users, certificates and keys.
 
+pub(crate) mod automation;
 pub(crate) mod ca_rotation;
 pub(crate) mod cluster_limits;
 pub(crate) mod enrollment;

@@ -113,6 +113,7 @@ fn invariant_r3_refusal_changes_only_log_time() {
     let before = world.state.clone();
     let request = Request {
         session: None,
+        digest: 0,
         sender: None,
         time: LogTime::from_millis(2_000_000),
         command: crate::scenario::register(1),

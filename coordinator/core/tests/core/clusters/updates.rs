@@ -83,6 +83,7 @@ pub(crate) fn check(before: &State, after: &State, events: &[Event]) {
                 assert_eq!(was - mirror.len(), sequences.len());
             }
             StateUpdateKind::ClusterDeleted => mirror.retain(|(of, _), _| *of != id),
+            StateUpdateKind::HoldReleased(..) | StateUpdateKind::TaskRun(..) => unreachable!(),
             StateUpdateKind::Hold(sequence, hold) => {
                 assert!(after.holds_of(&id.unwrap()).any(|there| there == (*sequence, hold)));
             }

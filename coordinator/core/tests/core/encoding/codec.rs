@@ -281,6 +281,7 @@ fn entries_of_commits_are_never_longer_than_estimated() {
 fn worst_case(command: &Command) -> Request {
     Request {
         session: Some((session(255), u64::MAX)),
+        digest: 0,
         time: LogTime::from_millis(u64::MAX),
         sender: Some(AuditSender {
             actor: Actor::Agent(cluster(255)),

@@ -291,9 +291,10 @@ pub(crate) fn requests() -> Vec<(String, Request)> {
         .map(|((name, command), number)| {
             let session = (number % 2 == 1).then(|| (session(5), number));
             let time = LogTime::from_millis(1_700_000_000_000 + number);
-            (name.to_owned(), Request { session, time, sender: None, command })
+            (name.to_owned(), Request { session, digest: 0, time, sender: None, command })
         })
         .chain(crate::audit::requests())
+        .chain(crate::access::automation::requests())
         .collect()
 }
 
@@ -683,7 +684,7 @@ fn frozen_requests_of_version_1_are_read_and_written() {
     }
     // Every command needs a sample. The exhaustive match fails to compile until a new command is
     // listed.
-    let mut seen = [false; 74];
+    let mut seen = [false; 75];
     for (_, request) in &samples {
         seen[match &request.command {
             Command::InitFleet(_) => 0,
@@ -760,9 +761,10 @@ fn frozen_requests_of_version_1_are_read_and_written() {
             Command::SetReceivers(_) => 68,
             Command::RecordVerdicts(_) => 69,
             Command::RecordDelivery(_) => 70,
+            Command::SetReleasableHold(_) => 74,
         }] = true;
     }
-    assert_eq!(seen, [true; 74]);
+    assert_eq!(seen, [true; 75]);
 }
 
 #[test]

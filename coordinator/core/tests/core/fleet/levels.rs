@@ -48,7 +48,7 @@ fn level_never_falls_and_needs_no_fleet() {
 
 /// Each feature level, with the names of the request samples that require it.
 #[rustfmt::skip]
-const SAMPLE_LEVELS: [(u16, &str); 7] = [
+const SAMPLE_LEVELS: [(u16, &str); 8] = [
     (1, "init_fleet register_cluster register_cluster-plain acquire_epoch open_upload \
          open_upload-first renew_lease end_upload commit_point-unchanged commit_point-changed \
          commit_point-bucket open_read_lease end_read_lease expire_leases expire_sessions \
@@ -69,7 +69,7 @@ const SAMPLE_LEVELS: [(u16, &str); 7] = [
          request_act-shorten decide_act decide_act-cancel perform_act set_act_delay \
          commit_point-carried"),
     (3, "hold_point keys-erased keys-succeed_authority keys-show_authority keys-end_authority"),
-    (7, "set_policies set_labels set_labels-remove remove_points"),
+    (7, "set_policies set_labels set_labels-remove set_labels-checked remove_points"),
     (8, "record_manual_snapshot record_agent raise_finding-held remove_points-verified \
          create_enrol_token-auto revoke_enrol_token record_schedules create_task create_task-drill \
          update_task update_task-failed cancel_task expire_task record_drill record_drill-user \
@@ -80,6 +80,7 @@ const SAMPLE_LEVELS: [(u16, &str); 7] = [
     (9, "set_receivers record_verdicts record_delivery sso_login reset_sso_user \
          record_readability record_cluster_uids finish_restore-claimed"),
     (10, "raise_finding-loss clear_finding-loss record_verdicts-reasons record_locks"),
+    (11, "set_releasable_hold set_releasable_hold-release create_enrol_token-automation"),
 ];
 
 /// A released command never changes its level, because older versions read exactly this set of

@@ -54,7 +54,12 @@ fn label(text: &str) -> Command {
         Some((key, value)) => ([(key.to_owned(), value.to_owned())].into(), [].into()),
         None => ([].into(), [text.to_owned()].into()),
     };
-    Command::SetLabels(Box::new(SetLabels { cluster: cluster(1), set, remove }))
+    Command::SetLabels(Box::new(SetLabels {
+        cluster: cluster(1),
+        set,
+        remove,
+        checked: Default::default(),
+    }))
 }
 
 /// Returns a world with three backups, one hour apart.
