@@ -206,6 +206,15 @@ impl Error {
         Self { inner: self.inner.during(what), ..self }
     }
 
+    /// Replaces text in the message.
+    pub(crate) fn replacing(self, old: &str, new: &str) -> Self {
+        let mut inner = self.inner.wrapped(self.code(), self.cli_message().replace(old, new));
+        if let Some(cause) = self.inner.metadata(detail::CAUSE) {
+            inner = inner.with_metadata(detail::CAUSE, cause.replace(old, new));
+        }
+        Self { inner, ..self }
+    }
+
     /// Adjusts an error about data on the coordinators. Only that data can be repaired by
     /// `node scrub`.
     fn found_in_fleet(self) -> Self {

@@ -98,7 +98,13 @@ fn handle_boxed(methods: MethodFilter, handler: Arc<Handler>) -> MethodRouter<Ar
         let id = path.iter().next().map(|(_, id)| id.to_owned()).unwrap_or_default();
         let response = run_detached(async move || {
             let request = PageRequest::new(state, id, &head, &body)?;
-            Ok(layout::respond(Some(&request), handler(&request).await))
+            let reply = match handler(&request).await {
+                Err(error) => {
+                    Err(client::fleet::lookup::with_cluster_names(&request.client, error).await)
+                }
+                reply => reply,
+            };
+            Ok(layout::respond(Some(&request), reply))
         });
         response.await.flatten().unwrap_or_else(|error| layout::respond(None, Err(error)))
     })

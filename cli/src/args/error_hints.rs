@@ -29,6 +29,10 @@ pub(crate) async fn refine_error(
         return bucket_history::advise(error, url, context.bucket_at, &context.env).await;
     }
     let client = context.session.last_connection();
+    let error = match &client {
+        Some(client) => lookup::with_cluster_names(client, error).await,
+        None => error,
+    };
     // A failed handshake has no remedy. An SSO session may have expired while the command ran, or
     // have outlived its CA, because it is never renewed.
     if matches!(error.code(), Code::Unauthenticated | Code::WrongFleet)

@@ -6,11 +6,12 @@ pub(crate) mod error_hints;
 mod file_kind;
 mod help;
 pub mod outage_hint;
+mod usage_tips;
 
 use std::ffi::{OsStr, OsString};
 
 use clap::builder::Resettable;
-use clap::error::{ContextKind, ErrorKind};
+use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Arg, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use client::Error;
@@ -188,7 +189,9 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> ParseOutcome {
             let without = command.try_get_matches_from_mut(&arguments).err();
             usage_error(without.as_ref().unwrap_or(&error), &arguments)
         }
-        Err(error) => usage_error(&without_alias_tip(error, &arguments), &arguments),
+        Err(error) => {
+            usage_error(&usage_tips::correct(error, &Cli::command(), &arguments), &arguments)
+        }
     }
 }
 
@@ -283,21 +286,6 @@ fn try_parse_with(
         _ => {}
     }
     Ok(cli)
-}
-
-/// Removes clap's suggestion of a similar flag, if that is a hidden spelling.
-fn without_alias_tip(mut error: clap::Error, arguments: &[OsString]) -> clap::Error {
-    let Some(tip) = error.get(ContextKind::SuggestedArg).map(ToString::to_string) else {
-        return error;
-    };
-    let root = Cli::command();
-    let verb = arguments.iter().fold(&root, |it, word| it.find_subcommand(word).unwrap_or(it));
-    let flags = root.get_arguments().chain(verb.get_arguments());
-    if flags.filter_map(Arg::get_all_aliases).flatten().any(|alias| tip == format!("--{alias}")) {
-        error.remove(ContextKind::SuggestedArg);
-        error.remove(ContextKind::Usage);
-    }
-    error
 }
 
 fn usage_error(error: &clap::Error, arguments: &[OsString]) -> ParseOutcome {

@@ -328,3 +328,17 @@ fn every_command_of_a_finding_is_complete() {
     }
     assert!(problems.is_empty(), "{}", problems.join("\n"));
 }
+
+#[test]
+fn tips_name_what_the_user_probably_meant() {
+    let tips = |line: &str| match parse(line.split(' ').map(OsString::from)) {
+        ParseOutcome::Refused(error, _) => error.cli_remedy().unwrap_or_default().to_owned(),
+        _ => panic!("{line} is accepted"),
+    };
+    for line in ["strongroom cluster remove a", "strongroom cluster rm a"] {
+        assert!(["'revoke': Revoke", "'delete': Request"].iter().all(|it| tips(line).contains(it)));
+    }
+    let label = tips("strongroom cluster label -l env=prod a=b");
+    assert!(label.contains("but not of 'label'") && !label.contains("-- -l"), "{label}");
+    assert!(tips("strongroom find --old-name").contains("-- --old-name"));
+}

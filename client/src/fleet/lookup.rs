@@ -6,7 +6,9 @@ use std::time::Duration;
 use proto::fleet_client::FleetClient;
 use proto::v1::catalog_client::CatalogClient;
 use proto::{ApiError, v1};
-use proto_types::check_cluster_name;
+use proto_types::{ClusterId, check_cluster_name};
+
+use crate::Error;
 
 // The released name.
 #[doc(hidden)]
@@ -27,6 +29,21 @@ pub async fn clusters(client: &FleetClient) -> Result<Vec<v1::Cluster>, ApiError
     clusters.retain(|cluster| check_cluster_name(&cluster.name).is_ok());
     clusters.sort_by(|one, other| one.name.cmp(&other.name));
     Ok(clusters)
+}
+
+/// Replaces each `cluster ID` in the message with the cluster's name, if it can be looked up.
+#[proto::boxed]
+pub async fn with_cluster_names(client: &FleetClient, error: Error) -> Error {
+    let words = error.cli_message().split("cluster ").skip(1);
+    let mut words = words.filter_map(|it| it.split(|c: char| !c.is_ascii_hexdigit()).next());
+    if !words.any(|word| word.parse::<ClusterId>().is_ok()) {
+        return error;
+    }
+    let known = tokio::time::timeout(LOOKUP_TIMEOUT, clusters(client)).await;
+    known.into_iter().flatten().flatten().fold(error, |error, it| {
+        let id = hex::encode(&it.cluster_id);
+        error.replacing(&format!("cluster {id}"), &format!("cluster {}", it.name))
+    })
 }
 
 /// Returns the first page of a cluster's backups, newest first.

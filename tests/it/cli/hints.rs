@@ -132,3 +132,11 @@ async fn advice_on_interrupted_backup_names_the_agent() {
     assert!(stderr.starts_with("error[UNAVAILABLE]") && stderr.contains("agent"), "{stderr}");
     assert!(!stderr.contains("coordinator"), "{stderr}");
 }
+
+#[tests::simulated]
+async fn a_refusal_names_the_cluster_instead_of_its_id() {
+    let fleet = tests::Fleet::start_single().await;
+    let agent = Agent::enroll(&fleet, "harbour", &fleet.scratch("source"), &[]).await;
+    let hold = agent.cli.run(&["backup", "hold", "harbour@99", "--until", "2033-06-30"]).await;
+    hold.assert_refused("a hold", Code::PointNotFound, &["cluster harbour has no backup 99"]);
+}
