@@ -86,7 +86,8 @@ async fn report_shows_rpo_drills_retention_and_missing_clusters() {
     let missing =
         json!([{"cluster": "empty", "enrolled": true}, {"cluster": "pier", "enrolled": false}]);
     assert_eq!((&report["missing"], &report["needs_attention"]), (&missing, &json!(true)));
-    assert!(text(&report, "summary").starts_with("3 of 4 clusters need attention; 1 missed"));
+    let summary = text(&report, "summary");
+    assert!(summary.starts_with("3 of 4 clusters need attention") && summary.contains("1 missed"));
 
     // The records cover a period that starts after the first backup.
     let recent = viewer.json(&["report", "harbour", "--since", "now"]).await;
@@ -151,4 +152,15 @@ async fn report_shows_rpo_drills_retention_and_missing_clusters() {
         assert_eq!((actual, stdout.as_str()), (exit, ""), "{stderr}");
         assert!(stderr.contains("error[") && stderr.contains(part), "{stderr}");
     }
+}
+
+#[tests::simulated]
+async fn report_counts_clusters_without_a_backup_regardless_of_the_rpo() {
+    let fleet = Fleet::start_single().await;
+    let (cli, files) = (fleet.admin_cli(), fleet.scratch("files"));
+    cli.json(&["policy", "apply", &write(&files, "fleet.yaml", POLICIES)]).await;
+    let _agents =
+        (enroll(&fleet, "harbour", &["env=prod"]).await, enroll(&fleet, "lab", &[]).await);
+    let summary = text(&cli.json(&["report"]).await, "summary");
+    assert!(summary.contains("2 are not protected now, including 2 without a usable"), "{summary}");
 }

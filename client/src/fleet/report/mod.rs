@@ -211,7 +211,7 @@ fn summary(clusters: &[ClusterReport], missing: Option<&[MissingCluster]>) -> St
         |test: &dyn Fn(&ClusterReport) -> bool| clusters.iter().filter(|it| test(it)).count();
     let results = [
         (RpoResult::Missed, "missed the RPO"),
-        (RpoResult::NoBackup, "had no complete backup yet"),
+        (RpoResult::NoBackup, "had an RPO but no complete backup yet"),
         (RpoResult::NoRpo, "had no RPO"),
         (RpoResult::MetSince, "met the RPO for the recorded part of the period"),
         (RpoResult::Met, "met the RPO"),
@@ -219,17 +219,23 @@ fn summary(clusters: &[ClusterReport], missing: Option<&[MissingCluster]>) -> St
     let results = results.map(|(result, label)| (number(&|it| it.rpo.result == result), label));
     let results: String =
         results.iter().filter(|it| it.0 > 0).map(|(n, label)| format!("{n} {label}, ")).collect();
+    // These do not depend on the RPO, unlike the results.
+    let causes = [(kind::NO_BACKUP, "without a usable backup"), (kind::REVOKED, "revoked")];
+    let causes = causes.map(|(kind, label)| (number(&|it| it.verdict.has_any(&[kind])), label));
+    let causes = causes.iter().filter(|it| it.0 > 0).map(|(n, label)| format!("{n} {label}"));
+    let causes = Some(Vec::from_iter(causes).join(" and ")).filter(|it| !it.is_empty());
+    let causes = causes.map(|it| format!(", including {it}")).unwrap_or_default();
     let overview = match number(&|it| !it.problems.is_empty()) {
         _ if total == 0 => "No cluster is enrolled".to_owned(),
         problems => format!(
-            "{problems} of {} {} attention; {results}and {} passed the last drill; {} not protected now",
+            "{problems} of {} {} attention. {} not protected now{causes}. Of all clusters, {results}and {} passed the last drill",
             count(total, "cluster"),
             if problems == 1 { "needs" } else { "need" },
-            number(&ClusterReport::has_passed_drill),
             match number(&|it| !it.verdict.protected) {
                 1 => "1 is".to_owned(),
                 unprotected => format!("{unprotected} are"),
-            }
+            },
+            number(&ClusterReport::has_passed_drill),
         ),
     };
     match missing.map(<[_]>::len) {
