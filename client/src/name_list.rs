@@ -1,7 +1,7 @@
 //! Shortens lists of names for messages.
 
 /// Maximum number of names to show.
-const NAMED_MAX: usize = 3;
+pub const NAMED_MAX: usize = 3;
 
 /// Formats the first few names and the number of remaining names.
 pub fn first_names(names: &[String]) -> String {

@@ -7,6 +7,7 @@ use clap::Args;
 use client::backup::{
     ClusterSearchView, ContentMatchView, ContentQuery, FindRequest, FindView, FoundItem, NameFilter,
 };
+use client::name_list::NAMED_MAX;
 use client::{Error, Result};
 use proto_types::Code;
 
@@ -19,9 +20,6 @@ use super::flags::selector::ClusterSelectorArgs;
 use crate::context::Context;
 use crate::output::{TextTable, count, is_wide};
 use crate::terminal::prompt;
-
-/// Maximum number of clusters named in one sentence.
-const NAMED_MAX: usize = 20;
 
 /// Arguments of `find`.
 #[derive(Debug, Args)]
@@ -260,12 +258,13 @@ fn describe(view: &FindView) -> String {
             view.items.len()
         ));
     }
+    let most = if is_wide() { usize::MAX } else { NAMED_MAX };
     let unverified = view.clusters.iter().filter(|of| of.origin == Some("unproven"));
     let unverified: Vec<&str> = unverified.map(|of| of.cluster.as_str()).collect();
-    text.push_str(&cluster_names(ORIGIN_UNVERIFIED, &unverified, NAMED_MAX));
+    text.push_str(&cluster_names(ORIGIN_UNVERIFIED, &unverified, most));
     let gaps =
         view.clusters.iter().map(|of| (&*of.cluster, &*of.notes, &*of.unread, of.error.as_ref()));
-    text.push_str(&cluster_notes(gaps, NAMED_MAX));
+    text.push_str(&cluster_notes(gaps, most));
     let first = view.items.iter().find_map(|item| Some((item, item.command.as_ref()?)));
     if let Some((item, command)) = first.filter(|(item, _)| !is_wide() && item.matches.is_empty()) {
         let contents = if item.is_namespace { " with its contents" } else { "" };

@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use tests::{Agent, Cli, Fleet};
 
 use super::changes::{backup, entry, run_human_output, run_json_output};
+use crate::keys::personal::User;
 
 fn column(list: &Value, key: &str) -> Value {
     list.as_array().expect("a list").iter().map(|one| one[key].clone()).collect()
@@ -95,4 +96,26 @@ async fn find_does_not_report_unreachable_sources_as_deleted() {
     assert_eq!((&item["state"], &item["last_point"]), (&json!("present"), &json!("dock@1")));
     let notes = found["clusters"][0]["notes"].to_string();
     assert!(notes.contains("source volume may be out of date"), "{notes}");
+}
+
+#[tests::simulated]
+async fn find_shortens_cluster_lists_and_respects_existing_grants() {
+    let fleet = Fleet::start_single().await;
+    let dock = Agent::enroll_labeled(&fleet, "dock", &fleet.scratch("dock"), &[]).await;
+    std::fs::write(dock.source.join("menu"), "soup").expect("written");
+    dock.backup().await;
+    for number in 0..6 {
+        tests::RawCluster::register(&fleet, &format!("new-{number}")).await;
+    }
+    // The revoked agent cannot apply the grant.
+    dock.cli.json(&["cluster", "revoke", "dock"]).await;
+    let admin = User::first_signer(&fleet).await;
+    let _ = admin.run(&format!("{} --timeout 1s", admin.grant("--cluster dock"))).await;
+
+    let found = Cli::finish(admin.cli.table_command(&["find", "menu"])).await;
+    assert!(found.stdout.contains("no backups yet: new-0, new-1, new-2 and 3 more"), "{found:?}");
+    assert!(
+        found.stderr.contains("access sync") && !found.stderr.contains("access grant"),
+        "{found:?}"
+    );
 }

@@ -100,6 +100,16 @@ pub struct FoundItem {
 }
 
 impl FoundItem {
+    /// Returns the state of what was searched for. Unlike `state`, it is `text removed` if the item
+    /// exists, but no longer has the text of a search of contents.
+    pub fn match_state(&self) -> &'static str {
+        let has_ended = self.matches.iter().all(|it| it.ended.is_some());
+        match self.state {
+            "present" | "unknown" if has_ended && !self.matches.is_empty() => "text removed",
+            state => state,
+        }
+    }
+
     fn order(&self) -> (u8, bool, bool, &str, &str, &str) {
         let is_present = self.state == "present";
         (self.rank, is_present, !self.is_namespace, &self.path, &self.cluster, &self.source)

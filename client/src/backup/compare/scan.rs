@@ -12,14 +12,13 @@ use proto_types::{Code, LogTime, count};
 
 use crate::backup::store::reader::ClusterBackups;
 use crate::backup::{BackupKey, Repository};
+use crate::name_list::first_names;
 use crate::selector::{Selector, unknown_cluster};
 use crate::{Error, Result};
 
 /// Number of clusters read concurrently. With this many, each issues up to eight requests, and a
 /// coordinator accepts 128 from one user.
 const CLUSTERS_AT_ONCE: usize = 12;
-/// Maximum number of clusters named in an error.
-const NAMED_MAX: usize = 10;
 
 /// The name of a cluster and its result, which is `None` if it has no backup yet.
 pub(super) type ClusterAnswer<'a, T> = (&'a str, Result<Option<T>>);
@@ -100,26 +99,24 @@ pub(super) fn require_fully_read<T>(
 ) -> Result<()> {
     let is_read = |answer: &Option<T>| answer.as_ref().is_none_or(&is_complete);
     let lacking = answers.iter().filter(|(_, answer)| !answer.as_ref().is_ok_and(is_read));
-    let names: Vec<&str> = lacking.map(|(name, _)| *name).collect();
+    let names: Vec<String> = lacking.map(|(name, _)| (*name).to_owned()).collect();
     if names.is_empty() {
         return Ok(());
     }
     let code_of = |answer: &Result<Option<T>>| answer.as_ref().err().map(Error::code);
     let code = code_of(&answers[0].1)
         .filter(|code| answers.iter().all(|of| code_of(&of.1) == Some(*code)));
-    let more = if names.len() > NAMED_MAX { ", ..." } else { "" };
     let message = format!(
-        "{results} may be missing: {} of {} could not be read fully: {}{more}",
+        "{results} may be missing: {} of {} could not be read fully: {}",
         names.len(),
         count(answers.len() as u64, "cluster"),
-        names[..names.len().min(NAMED_MAX)].join(", ")
+        first_names(&names)
     );
-    let remedy = match answers.iter().any(|of| code_of(&of.1) == Some(Code::WrongKey)) {
-        true => {
-            "ask an admin for access with `strongroom access grant`, or pass --kek once for each \
-             cluster, or the recovery key, which decrypts all of them"
-        }
-        false => "the output shows the cause for each cluster",
+    // The cluster's own remedy fits the kind of key, and whether the user has a grant.
+    let mut errors = answers.iter().filter_map(|(name, it)| Some((name, it.as_ref().err()?)));
+    let remedy = match errors.find(|(_, error)| error.code() == Code::WrongKey) {
+        Some((name, error)) => format!("for {name}, {}", error.cli_remedy().unwrap_or_default()),
+        None => "the output shows the cause for each cluster".to_owned(),
     };
     Err(Error::new(code.unwrap_or(Code::Partial), message).with_remedy(remedy))
 }
