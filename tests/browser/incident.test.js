@@ -74,14 +74,16 @@ await scenario(async () => {
   assert.ok(x + width <= 390, `the button ends at ${x + width} pixels`);
   await page.setViewportSize({ width: 1280, height: 900 });
 
-  // Only the leases for browsing and searching are hidden. The agent's own lease is listed.
+  // Backups, and the leases for browsing and searching, are hidden at first.
   const reads = page.getByRole("row", { name: /open-read-lease \S+ read |read-bundle/ });
+  const routine = page.getByRole("row", { name: /commit-point|replace-wraps/ });
   await tab.press("Audit log");
-  await tab.see("commit-point", "tbody");
-  assert.equal(await reads.count(), 0);
-  await tab.field("Include reads").check();
+  await tab.see("grant-access", "tbody");
+  assert.equal((await reads.count()) + (await routine.count()), 0);
+  await tab.field("Include routine events").check();
   await tab.press("Filter");
   await reads.first().waitFor();
+  await routine.first().waitFor();
 
   await tab.go("/runbooks/README");
   await tab.press("Full disks");

@@ -36,14 +36,14 @@ pub(crate) async fn list(request: &PageRequest) -> Result<Reply> {
     };
     let limit = query.page() * EVENTS_PER_PAGE + 1;
     request.client.require_quorum().await?;
-    let (events, is_truncated) = match query.has("reads") || filter.act.is_some() {
+    let (events, is_truncated) = match query.has("routine") || filter.act.is_some() {
         true => (request.client.audit_events(&filter, limit as u64, false).await?, false),
-        false => request.client.audit_events_without_reads(&filter, limit).await?,
+        false => request.client.audit_events_without_routine(&filter, limit).await?,
     };
     if is_truncated {
         request.activity.warn(
-            "older events were not searched, because the log has too many reads. To find them, set \
-             an action or an earlier time",
+            "older events were not searched, because the log has too many routine events. To find \
+             them, set an action or an earlier time",
         );
     }
     let (events, pager) = request.paginate(&events, EVENTS_PER_PAGE);

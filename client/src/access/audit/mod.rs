@@ -25,6 +25,21 @@ const VERIFY_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 /// Maximum number of events that one listing skips.
 const SKIPPED_EVENTS_MAX: u64 = 50_000;
 
+/// The actions that agents and coordinators repeat without a request.
+const ROUTINE_ACTIONS: [&str; 6] = [
+    "commit-point",
+    "replace-wraps",
+    "open-agent-session",
+    "renew-certificate",
+    "save-scheduled-snapshot",
+    "remove-points",
+];
+
+/// Returns whether an event is a read for browsing or searching.
+fn is_read(event: &EntryView) -> bool {
+    event.act == "read-bundle" || event.act == "open-read-lease" && event.subject.text == "read"
+}
+
 /// Idle timeout for the export stream.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -252,18 +267,39 @@ impl Client {
         filter: &AuditFilter,
         limit: usize,
     ) -> Result<(Vec<EntryView>, bool)> {
-        let is_read = |it: &EntryView| {
-            let is_lease = it.act == "open-read-lease" && it.subject.text == "read";
-            (is_lease || it.act == "read-bundle") && it.outcome == "accepted"
+        self.audit_events_without(is_read, filter, limit).await
+    }
+
+    /// Like [`Client::audit_events_without_reads`], but also omits the scheduled work of agents and
+    /// coordinators, unless it was refused.
+    #[proto::boxed]
+    pub async fn audit_events_without_routine(
+        &self,
+        filter: &AuditFilter,
+        limit: usize,
+    ) -> Result<(Vec<EntryView>, bool)> {
+        let is_routine = |it: &EntryView| {
+            is_read(it) || it.actor.role.is_none() && ROUTINE_ACTIONS.contains(&it.act.as_str())
         };
+        self.audit_events_without(is_routine, filter, limit).await
+    }
+
+    /// Lists the events except the accepted ones that `is_omitted` selects.
+    async fn audit_events_without(
+        &self,
+        is_omitted: fn(&EntryView) -> bool,
+        filter: &AuditFilter,
+        limit: usize,
+    ) -> Result<(Vec<EntryView>, bool)> {
+        let is_skipped = |it: &EntryView| it.outcome == "accepted" && is_omitted(it);
         let mut request = v1::ListActsRequest { page_size: 1000, ..list_request(filter, false) };
         let (mut entries, mut skipped) = (Vec::new(), 0);
         loop {
             let page =
                 rpc!(self, "listing audit events", AuditClient::list_acts, request.clone()).await?;
-            let (reads, others): (Vec<_>, Vec<_>) =
-                page.entries.iter().map(EntryView::of).partition(is_read);
-            skipped += reads.len() as u64;
+            let (omitted, others): (Vec<_>, Vec<_>) =
+                page.entries.iter().map(EntryView::of).partition(is_skipped);
+            skipped += omitted.len() as u64;
             entries.extend(others);
             let is_complete = page.next_before == 0 || entries.len() >= limit;
             if is_complete || skipped >= SKIPPED_EVENTS_MAX {
