@@ -24,8 +24,11 @@ await scenario(async () => {
   await tab.press("Run drill");
   await tab.see("Passed", "#backups");
   await page.getByText("Protect a backup from pruning").press("Enter");
-  await tab.field("Backup number").fill("1");
+  await tab.field("Backup number").fill("99");
   await tab.field("Until").fill(new Date(Date.now() + 864e6).toISOString().slice(0, 10));
+  await tab.press("Place hold");
+  await tab.see("Cluster harbour has no backup 99", "[role=alert]");
+  await tab.field("Backup number").fill("1");
   await tab.press("Place hold");
   await tab.see("On hold", "#backups");
   await tab.audit("cluster");
@@ -72,6 +75,15 @@ await scenario(async () => {
     assert.equal(await page.locator("#injected").count(), 0);
   }
 
+  // A file that still exists is not "present" in a search for text that it no longer has.
+  writeFileSync(files[0], "image: old\n");
+  writeFileSync(files[1], "image: old\n");
+  await backUp();
+  writeFileSync(files[0], "image: new\n");
+  await backUp();
+  await tab.go("/search?in=contents&q=image:+old");
+  await tab.see(/Present\s+file-1.*Text removed\s+file-0/s, "#results");
+
   for (const file of files) rmSync(file);
   await backUp();
   await cli("cluster delete quay", fixture.second);
@@ -103,14 +115,14 @@ await scenario(async () => {
   await tab.press("Audit log");
   await tab.field("Action").fill("hold-point");
   await tab.press("Filter");
-  assert.match(await page.locator("tbody tr").innerText(), /admin.*harbour@1/);
+  assert.match(await page.locator("tbody tr").first().innerText(), /admin.*harbour@1/);
   await tab.audit("audit");
   await tab.press("Report");
   await tab.audit("report");
   const [download] = await Promise.all([page.waitForEvent("download"), tab.press("Download printable report")]);
   assert.match(readFileSync(await download.path(), "utf8"), /Backup report.*harbour/s);
 
-  // In a large fleet, equal problems share a row below the loss, and the page fits on two screens.
+  // In a large fleet, equal problems share a row below the loss, and the clusters are a paged table.
   for (const file of files) writeFileSync(file, "back\n");
   await backUp();
   for (const file of files) rmSync(file);
@@ -121,12 +133,32 @@ await scenario(async () => {
   }
   await page.setViewportSize({ width: 1440, height: 900 });
   await tab.go("/");
-  await tab.see(/Data is missing in harbour\. \d+ of 200/, ".headline");
+  await tab.see(/^Data is missing in harbour, and \d+ of 200 clusters are not protected$/, ".headline h2");
   await tab.see(/Restore from harbour@/, ".card > .problems > li:first-child");
-  await tab.see(/199 clusters.*and 190 more/s, ".card > .problems");
-  assert.equal(await page.locator(".tile").count(), 200);
+  await tab.see(/199 clusters.*and 195 more/s, ".card > .problems");
   await tab.audit("large-fleet");
   await page.setViewportSize({ width: 1440, height: 900 });
-  const height = await page.evaluate("document.documentElement.scrollHeight");
-  assert.ok(height <= 1800, `the page is ${height} pixels high`);
+  assert.equal(await page.locator(".clusters tbody tr").count(), 25);
+
+  // The table starts with the loss, and keeps its order and its filters from page to page.
+  const names = () => page.locator(".clusters tbody th").allInnerTexts();
+  await tab.see(/harbour.*Data missing.*ago RPO 2h.*env=prod/s, ".clusters tbody tr:first-child");
+  await tab.press("Cluster");
+  assert.deepEqual((await names()).slice(0, 2), ["edge-0", "edge-1"]);
+  await tab.press("Cluster");
+  assert.deepEqual((await names()).slice(0, 2), ["quay", "harbour"]);
+  await tab.press("env=prod");
+  await tab.press("Next");
+  await tab.see("26–50 of 100", "#clusters:focus");
+  await tab.press("100");
+  assert.deepEqual([(await names()).length, (await names())[0]], [100, "harbour"]);
+  await tab.press("Backup age");
+  await tab.press("Backup age");
+  assert.equal((await names()).at(-1), "harbour");
+  await tab.press("195 more");
+  await tab.see("1–25 of 199", "#clusters");
+  await cli("cluster revoke edge-7");
+  await tab.press("Clear filters");
+  await tab.press("Revoked 1");
+  assert.deepEqual(await names(), ["edge-7"]);
 });

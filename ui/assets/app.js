@@ -68,11 +68,17 @@ function rememberFocus() {
  */
 function showPage(page, isSameView) {
   const [restoreFocus, isFirst, treeOffset] = [rememberFocus(), !byId("main"), byId("tree")?.scrollTop];
+  const anchorId = document.activeElement?.closest("a:not([id])")?.closest("[data-anchor]")?.getAttribute("data-anchor");
   document.title = page.title;
   byId("app").replaceWith(page.getElementById("app") ?? "");
   showTargetFields();
   showSelection();
-  if (isSameView && restoreFocus()) {
+  // A link that pages or filters a table leads to that table, unless it has an ID by which it keeps the focus.
+  const anchor = isSameView && anchorId && document.getElementById(anchorId);
+  if (anchor) {
+    anchor.focus({ preventScroll: true });
+    anchor.scrollIntoView();
+  } else if (isSameView && restoreFocus()) {
     byId("tree")?.scrollTo(0, treeOffset ?? 0);
   } else {
     if (!isFirst) byId("main").focus({ preventScroll: true });

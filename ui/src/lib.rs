@@ -7,6 +7,7 @@
 mod activity;
 mod advice;
 mod background_cache;
+mod cluster_table;
 mod code_view;
 mod connection;
 mod deletions;

@@ -1,14 +1,13 @@
 //! Turns findings and other problems into rows with links and actions. The actions depend only on a
 //! problem's kind and fields, never on its message.
 
-use std::collections::HashMap;
-
 use client::backup::DeletedNamespace;
 use client::datetime;
 use client::fleet::findings::FindingView;
 use client::fleet::status::health_summary::{HealthProblem, ProblemCause};
+use client::fleet::status::problem_ranking::{ProblemRank, grouped};
 use client::fleet::verdict::kind;
-use client::name_list::first_names;
+use client::name_list::{NAMED_MAX, first_names};
 use proto_types::{BackupId, Code, LogTime};
 
 use crate::deletions::Deletions;
@@ -19,7 +18,7 @@ use crate::text;
 
 /// Maximum number of namespaces of one finding that get their own button.
 const RESTORE_BUTTONS_MAX: usize = 6;
-const OTHERS_NAMED_MAX: usize = 8;
+const TITLE_BYTES_MAX: usize = 140;
 /// The changes that explain a loss are listed from this long before its finding.
 const CHANGES_LEAD_MS: u64 = 3_600_000;
 
@@ -30,6 +29,11 @@ pub(crate) struct ProblemRow {
     pub(crate) cluster: Option<String>,
     /// The other clusters that have the same problem.
     pub(crate) others: Vec<String>,
+    /// Number of clusters or coordinators that have it.
+    pub(crate) affected: usize,
+    /// The address of the list of those clusters.
+    pub(crate) list_url: String,
+    pub(crate) rank: ProblemRank,
     /// The finding's kind, subject and time. Empty for other problems.
     pub(crate) context: String,
     pub(crate) details: Vec<Vec<ProseSpan>>,
@@ -56,52 +60,51 @@ impl ProblemLink {
 
 /// Builds the rows for the problems of the fleet or of a cluster. Findings about the same deleted
 /// namespaces share one, and so do the clusters that have a problem of the same kind.
-pub(crate) fn rows<'a>(
+pub(crate) fn rows(
     request: &PageRequest,
-    problems: impl IntoIterator<Item = &'a HealthProblem>,
+    problems: &[HealthProblem],
     deletions: &Deletions,
 ) -> Vec<ProblemRow> {
     let mut rows: Vec<ProblemRow> = Vec::new();
-    let mut first_of_kind = HashMap::<_, usize>::new();
-    for problem in problems {
-        if let Some((cluster, kind)) = shared_kind(problem) {
-            let index = *first_of_kind.entry((problem.severity, kind)).or_insert(rows.len());
-            if let Some(row) = rows.get_mut(index).filter(|it| it.cluster.as_ref() != Some(cluster))
-            {
-                row.others.extend((!row.others.contains(cluster)).then(|| cluster.clone()));
-                continue;
-            }
-        }
-        let (cluster, kind) = match &problem.cause {
+    for group in grouped(problems) {
+        let problem = group[0];
+        let mut row =
+            ProblemRow::new(problem.severity, problem.cluster(), &problem.what, &problem.help);
+        match &problem.cause {
             ProblemCause::Finding(finding) => {
-                let row = ProblemRow::of_finding(request, finding, deletions);
-                let is_same = |it: &ProblemRow| it.cluster == row.cluster && it.title == row.title;
-                match rows.iter().position(is_same) {
-                    Some(index) if !deletions.of(finding).is_empty() => {
-                        rows[index].details.extend(row.details);
-                    }
-                    _ => rows.push(row),
+                row = ProblemRow::of_finding(request, finding, deletions);
+                let is_same =
+                    |it: &&mut ProblemRow| it.cluster == row.cluster && it.title == row.title;
+                let is_deletion = !deletions.of(finding).is_empty();
+                if let Some(same) = rows.iter_mut().find(is_same).filter(|_| is_deletion) {
+                    same.details.extend(row.details);
+                    continue;
                 }
-                continue;
             }
-            ProblemCause::Verdict { cluster, kind } => (Some(cluster.as_str()), kind.as_str()),
-            ProblemCause::AgentStopped { cluster } => (Some(cluster.as_str()), ""),
-            _ => (None, ""),
-        };
-        let row = ProblemRow::new(problem.severity, cluster, &problem.what, &problem.help);
-        rows.push(ProblemRow { task: task(kind).filter(|_| request.is_operator()), ..row });
+            ProblemCause::Verdict { kind, .. } => {
+                row.task = task(kind).filter(|_| request.is_operator())
+            }
+            _ => {}
+        }
+        let others = group[1..].iter().filter_map(|it| it.cluster().map(str::to_owned)).collect();
+        let list_url = Params::default().with("reason", &problem.label).url("/");
+        rows.push(ProblemRow {
+            others,
+            affected: group.len(),
+            list_url,
+            rank: problem.rank,
+            ..row
+        });
     }
     rows
 }
 
-/// Returns the cluster and the kind of a problem that can share a row. Each loss needs its own buttons.
-fn shared_kind(problem: &HealthProblem) -> Option<(&String, &str)> {
-    match &problem.cause {
-        ProblemCause::Finding(it) if !it.is_data_loss() => Some((it.cluster.as_ref()?, &it.kind)),
-        ProblemCause::Verdict { cluster, kind } => Some((cluster, kind)),
-        ProblemCause::AgentStopped { cluster } => Some((cluster, "")),
-        _ => None,
-    }
+/// Splits a long message into a title and its cause.
+fn split_title(message: &str) -> (&str, Option<&str>) {
+    let parts = message
+        .split_once(": ")
+        .filter(|it| message.len() > TITLE_BYTES_MAX && !it.0.contains('`'));
+    parts.map_or((message, None), |(title, cause)| (title, Some(cause)))
 }
 
 /// Returns the task for the kind of a finding, or of a reason in a verdict.
@@ -120,7 +123,7 @@ fn task(kind: &str) -> Option<(&'static str, &'static str)> {
 impl ProblemRow {
     /// Returns how many of [`Self::others`] are named.
     pub(crate) fn named_max(&self) -> usize {
-        self.others.len().min(OTHERS_NAMED_MAX)
+        self.others.len().min(NAMED_MAX)
     }
 
     fn new(severity: &'static str, cluster: Option<&str>, title: &str, fix: &str) -> Self {
@@ -129,6 +132,9 @@ impl ProblemRow {
             title: spans(&text::capitalized(title), cluster),
             cluster: cluster.map(str::to_owned),
             others: Vec::new(),
+            affected: 1,
+            list_url: String::new(),
+            rank: ProblemRank::Other,
             context: String::new(),
             details: Vec::new(),
             fix: spans(fix, cluster),
@@ -144,7 +150,9 @@ impl ProblemRow {
     ) -> Self {
         let FindingView { kind, subject, .. } = finding;
         let cluster = finding.cluster.as_deref();
-        let mut row = Self::new(finding.severity, cluster, &finding.message, &finding.remedy);
+        let (title, cause) = split_title(&finding.message);
+        let mut row = Self::new(finding.severity, cluster, title, &finding.remedy);
+        row.details.extend(cause.map(|cause| spans(&text::capitalized(cause), cluster)));
         let name = match cluster {
             None => finding.name(),
             Some(_) if subject.is_empty() => kind.clone(),
@@ -291,4 +299,17 @@ fn short_time(request: &PageRequest, time: LogTime) -> String {
     let (date, clock) = time.split_once(' ').unwrap_or_default();
     let minute = clock.rsplit_once(':').unwrap_or_default().0;
     if now.starts_with(date) { minute.to_owned() } else { format!("{minute} on {date}") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_long_message_is_split_outside_commands() {
+        let cause = "x".repeat(TITLE_BYTES_MAX);
+        assert_eq!(split_title(&format!("no bucket: {cause}")), ("no bucket", Some(&*cause)));
+        assert_eq!(split_title("no bucket: refused").1, None);
+        assert_eq!(split_title(&format!("run `echo a: b` {cause}")).1, None);
+    }
 }

@@ -4,6 +4,7 @@ use backup::text::escape::plain;
 use client::datetime;
 use client::fleet::clusters::ClusterView;
 use client::fleet::verdict::verdict_cell;
+use client::name_list::first_names;
 use proto_types::BackupId;
 
 use crate::output::TextTable;
@@ -16,7 +17,9 @@ pub fn revoked_line(names: &[&str]) -> Option<String> {
     let (names, one) = match names {
         [] => return None,
         [one] => (plain(one), plain(one)),
-        names => (plain(&names.join(", ")), "NAME".to_owned()),
+        names => {
+            (first_names(&Vec::from_iter(names.iter().map(|it| plain(it)))), "NAME".to_owned())
+        }
     };
     Some(format!(
         "revoked: {names}. No new backups are accepted until you run `strongroom cluster enroll {one} --again`"

@@ -7,6 +7,7 @@ use client::datetime;
 use client::fleet::findings::FindingView;
 use client::fleet::status::Guarantee;
 use client::fleet::status::{ClusterStatusView, NodeView, StatusView, VoterChangeView};
+use client::fleet::verdict::kind;
 use jiff::tz::TimeZone;
 use proto_types::LogTime;
 
@@ -82,7 +83,10 @@ fn format_clock_offset(millis: Option<i64>) -> String {
 fn rpo_cell(status: &ClusterStatusView, now: LogTime) -> String {
     match status.cluster.rpo_ms().map(datetime::duration) {
         Some(rpo) if status.is_backed_up(now) => format!("{rpo} met"),
-        Some(rpo) => format!("{rpo} missed"),
+        Some(rpo) if status.verdict.has_any(&[kind::NO_BACKUP, kind::RPO_MISSED]) => {
+            format!("{rpo} missed")
+        }
+        Some(rpo) => format!("{rpo} unknown"),
         None => "-".to_owned(),
     }
 }
@@ -312,13 +316,20 @@ impl StatusText for StatusView {
         let mut cut = String::new();
         if !all && shown.len() > CLUSTERS_SHOWN_MAX {
             cut = format!(
-                "showing the {CLUSTERS_SHOWN_MAX} of {} clusters that are not protected or have gone \
-                 longest without a complete backup{}; use --all to list all\n",
+                "showing the {CLUSTERS_SHOWN_MAX} of {} clusters that are missing data, are not \
+                 protected or have gone longest without a complete backup{}; use --all to list all\n",
                 shown.len(),
                 if has_rpo { ", relative to their RPO" } else { "" }
             );
+            let losses = self.clusters_missing_data();
             shown.sort_by_cached_key(|status| {
-                (status.cluster.revoked, status.verdict.protected, status.freshness_rank(now))
+                let is_intact = !losses.contains(status.cluster.name.as_str());
+                (
+                    is_intact,
+                    status.cluster.revoked,
+                    status.verdict.protected,
+                    status.freshness_rank(now),
+                )
             });
             shown.truncate(CLUSTERS_SHOWN_MAX);
             shown.reverse();

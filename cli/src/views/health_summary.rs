@@ -2,32 +2,48 @@
 
 use backup::text::escape::plain;
 use client::fleet::status::health_summary::{HealthProblem, HealthSummary};
+use client::fleet::status::problem_ranking::{grouped, ranked, split_shown};
+use client::name_list::first_names;
 use proto_types::count;
 
 /// Maximum number of problems shown by default, so that they fit on screen with the summary.
+/// Shared causes and losses are always shown.
 const SHOWN_MAX: usize = 10;
 
-/// Renders the problems, most severe last, and then the summary. The end of the output stays on
+/// Renders the problems, most urgent last, and then the summary. The end of the output stays on
 /// screen.
 pub fn describe_health(health: &HealthSummary, all: bool) -> String {
     format!("{}\n{}\n", describe_problems(&health.needs, all), plain(&health.summary))
 }
 
-/// Renders the problems, most severe last. Unless `all` is set, only the most severe are shown.
+/// Renders the problems, most urgent last. Unless `all` is set, many problems are grouped by kind, and
+/// only the most urgent are shown.
 pub fn describe_problems(needs: &[HealthProblem], all: bool) -> String {
     if needs.is_empty() {
         return "no findings\n".to_owned();
     }
-    let shown = if all { needs.len() } else { needs.len().min(SHOWN_MAX) };
-    let mut text = match needs.len() - shown {
+    let (shown, rest) = match all || needs.len() <= SHOWN_MAX {
+        true => (ranked(needs).into_iter().map(|it| vec![it]).collect(), Vec::new()),
+        false => split_shown(grouped(needs), |group| group[0].rank, SHOWN_MAX, usize::MAX),
+    };
+    let mut text = match rest.iter().map(Vec::len).sum::<usize>() {
         0 => String::new(),
         more => format!(
-            "{} of equal or lower severity: run `strongroom status --all` to list everything\n",
+            "{}: run `strongroom status --all` to list everything\n",
             count(more as u64, "more problem")
         ),
     };
-    for HealthProblem { severity, what, help, .. } in needs[..shown].iter().rev() {
-        text.push_str(&format!("{severity} {}\n  help: {}\n", plain(what), plain(help)));
+    for group in shown.iter().rev() {
+        let HealthProblem { severity, what, help, .. } = group[0];
+        text.push_str(&format!("{severity} {}\n", plain(what)));
+        let names = Vec::from_iter(group[1..].iter().filter_map(|it| it.cluster().map(plain)));
+        let others = |noun| count(group.len() as u64 - 1, noun);
+        if !names.is_empty() {
+            text += &format!("  also in {}: {}\n", others("other cluster"), first_names(&names));
+        } else if group.len() > 1 {
+            text += &format!("  also on {}\n", others("other coordinator"));
+        }
+        text.push_str(&format!("  help: {}\n", plain(help)));
     }
     text
 }
@@ -40,6 +56,7 @@ mod tests {
     use proto_types::LogTime;
 
     use super::*;
+    use crate::views::StatusText;
 
     const DAY_MS: u64 = 24 * 60 * 60 * 1000;
     const NOW: u64 = 100 * DAY_MS;
@@ -100,8 +117,8 @@ mod tests {
         let standing = of(fresh(2).chain(others).collect());
         assert_eq!(
             standing.summary,
-            "4 of 6 clusters are not protected: new (no backup), unseen (backup unchecked), \
-             unproved (backup too old) and 1 more (not counted: 1 revoked cluster)"
+            "4 of 6 clusters are not protected: backup too old (2), backup unchecked (1), no backup \
+             (1) (not counted: 1 revoked cluster)"
         );
         assert_eq!(standing.clusters_behind, ["new", "unseen", "unproved", "old"]);
         let needs: Vec<_> = standing.needs.iter().map(|need| &*need.what).collect();
@@ -184,15 +201,21 @@ mod tests {
 
         status.clusters = (0..500).map(|n| cluster(&format!("c{n}"), None)).collect();
         let text = describe_health(&health_of_status(&status), false);
-        assert!(text.lines().count() < 25 && text.starts_with("495 more problems"), "{text}");
-        assert!(text.lines().rev().nth(3).unwrap().starts_with("critical "), "{text}");
+        assert!(
+            text.contains("\n  also in 499 other clusters: c1, c10, c100 and 496 more\n"),
+            "{text}"
+        );
+        assert!(
+            text.lines().rev().nth(3).unwrap().starts_with("critical d of the fleet"),
+            "{text}"
+        );
         assert_eq!(describe_health(&health_of_status(&status), true).matches("help:").count(), 505);
 
         status.read = Some(v1::ReadInfo { stale: true, ..Default::default() });
         assert!(
             health_of_status(&status)
                 .summary
-                .starts_with("according to one coordinator (possibly out of date), 500 of")
+                .starts_with("according to one coordinator (possibly out of date), d: 500 of")
         );
         status.nodes[1].reachable = false;
         assert!(
@@ -200,6 +223,97 @@ mod tests {
                 .summary
                 .starts_with("no quorum: 1 of 3 coordinators is reachable")
         );
+    }
+
+    fn finding_of(cluster: &str, kind: &str, severity: v1::Severity) -> v1::Finding {
+        let (cluster_name, kind) = (cluster.to_owned(), kind.to_owned());
+        v1::Finding { cluster_name, kind, severity: severity.into(), ..Default::default() }
+    }
+
+    /// Returns 40 protected clusters, the first of which have had a mass deletion, and `new` without a backup.
+    fn fleet(losses: usize, new: usize) -> v1::GetStatusResponse {
+        let clusters = (0..40 + new).map(|n| cluster(&format!("c{n}"), (n < 40).then_some(0)));
+        let findings = (0..losses).map(|n| v1::Finding {
+            held_points: vec![1],
+            ..finding_of(&format!("c{n}"), "source-mass-deletion", v1::Severity::Warning)
+        });
+        let (clusters, findings) = (clusters.collect(), findings.collect());
+        v1::GetStatusResponse { clusters, findings, clock_ms: NOW, ..Default::default() }
+    }
+
+    #[test]
+    fn no_number_of_problems_hides_a_loss() {
+        let mut status = fleet(12, 109);
+        let critical = |n| finding_of("c39", &format!("kind-{n}"), v1::Severity::Critical);
+        status.findings.extend((0..20).map(critical));
+        let text = describe_health(&health_of_status(&status), false);
+        assert_eq!(text.matches("warning source-mass-deletion").count(), 12, "{text}");
+        assert!(text.starts_with("20 more problems") && text.contains("in 108 other"), "{text}");
+        let summary = "data is missing in 12 clusters, and 110 of 149 clusters are not protected: no \
+                       backup (109), critical finding (1)\n";
+        assert!(text.ends_with(summary), "{text}");
+
+        let view = StatusView::from(&fleet(1, 109));
+        let table = view.cluster_rows(&TimeZone::UTC, LogTime::from_millis(NOW), false);
+        assert!(table.lines().any(|line| line.starts_with("c0 ")), "{table}");
+    }
+
+    #[test]
+    fn a_loss_is_not_summarized_as_protected() {
+        let health = health_of_status(&fleet(1, 0));
+        assert_eq!(health.headline, "data is missing in c0");
+        assert_eq!(health.details(), "the last good backup is held, and backups are up to date");
+    }
+
+    #[test]
+    fn a_bucket_outage_leads_and_is_listed_once() {
+        let mut status = fleet(1, 109);
+        for backup in status.clusters.iter_mut().filter_map(|it| it.newest_proved.as_mut()) {
+            backup.bucket_bundles = 1;
+        }
+        let of_fleet = |kind| finding_of("", kind, v1::Severity::Critical);
+        status.findings.push(of_fleet("snapshot-stale"));
+        let outage = |node_id| v1::Finding { node_id, ..of_fleet("bucket-unreachable") };
+        status.findings.extend([1, 2, 3].map(outage));
+        let health = health_of_status(&status);
+        let headline = "bucket unreachable: 149 of 149 clusters are not protected";
+        assert_eq!(health.summary, format!("{headline}, and data is missing in c0"));
+        let groups = grouped(&health.needs).into_iter().map(|it| (&*it[0].label, it.len()));
+        assert_eq!(
+            groups.collect::<Vec<_>>(),
+            [
+                ("bucket unreachable", 3),
+                ("snapshot stale", 1),
+                ("data missing", 1),
+                ("no backup", 109)
+            ]
+        );
+        assert!(describe_health(&health, false).contains("also on 2 other coordinators"));
+
+        // A user with a cluster limit gets the verdicts, but not the fleet's findings.
+        let mut limited = StatusView::from(&status);
+        limited.findings.clear();
+        let health = HealthSummary::of(&limited, &TimeZone::UTC, LogTime::from_millis(NOW));
+        assert_eq!(health.summary, headline);
+    }
+
+    #[test]
+    fn an_unchecked_backup_has_not_missed_its_rpo() {
+        let mut status = fleet(0, 0);
+        status.clusters = vec![with_rpo(cluster("unseen", Some(0)), DAY_MS, 0)];
+        status.clusters[0].newest_proved.as_mut().unwrap().bucket_bundles = 1;
+        let now = LogTime::from_millis(NOW);
+        let table = StatusView::from(&status).cluster_rows(&TimeZone::UTC, now, false);
+        assert!(table.contains("1d unknown"), "{table}");
+    }
+
+    #[test]
+    fn a_group_counts_each_cluster_once() {
+        let mut status = fleet(0, 0);
+        let unreadable = |name| finding_of(name, "source-unreadable", v1::Severity::Warning);
+        status.findings = ["c0", "c1", "c1", "c2", "", ""].map(unreadable).into();
+        let needs = health_of_status(&status).needs;
+        assert_eq!(Vec::from_iter(grouped(&needs).iter().map(Vec::len)), [3, 1, 1, 1]);
     }
 
     #[test]

@@ -4,14 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use askama::Template;
-use client::fleet::findings::FindingView;
 use client::fleet::status::cluster_health::ClusterHealth;
-use client::fleet::status::health_summary::{HealthProblem, ProblemCause};
-use client::fleet::status::{ClusterStatusView, StatusFailure, StatusOptions, StatusReportView};
-use client::name_list::first_names;
+use client::fleet::status::problem_ranking::{ProblemRank, split_shown};
+use client::fleet::status::{StatusFailure, StatusOptions, StatusReportView};
 use client::selector::Selector;
 use client::{Error, Observer, Result};
 
+use crate::cluster_table::{self, ClusterRow, STATES};
 use crate::deletions::Deletions;
 use crate::layout::{IN_PROGRESS, LIVE, Reply};
 use crate::params::Pager;
@@ -20,9 +19,9 @@ use crate::request::PageRequest;
 use crate::text;
 use crate::timeline::{self, Timeline, TimelineFacts};
 
-const TILES_PER_PAGE: usize = 240;
-/// With more tiles, each has only its name and status.
-const DETAILED_TILES_MAX: usize = 24;
+/// A fleet with more clusters is shown as a table.
+const TILES_MAX: usize = 24;
+const PAGE_SIZES: [usize; 3] = [25, 100, 500];
 const PROBLEMS_SHOWN: usize = 3;
 const PROBLEMS_MAX: usize = 100;
 /// With more tiles, the page does not wait for their timelines. They appear when it updates.
@@ -39,61 +38,77 @@ struct FleetPage<'a> {
     report: &'a StatusReportView,
     /// Set if the status comes from one coordinator, because there is no quorum.
     outage: Option<Error>,
-    protected: usize,
     unhealthy: usize,
     /// The problems that are always visible, and those that the user can expand.
     problems: Vec<ProblemRow>,
     more_problems: Vec<ProblemRow>,
     /// Number of problems that are in neither list.
     omitted_problems: usize,
+    /// Number of losses that are not among the visible problems.
+    more_losses: usize,
     /// By cluster name. A timeline is absent while it is loading, or if it failed to load.
     timelines: BTreeMap<&'a str, Timeline>,
-    is_compact: bool,
+    is_table: bool,
     label_keys: BTreeSet<&'a str>,
     group_key: &'a str,
-    groups: Vec<&'a [ClusterTile<'a>]>,
+    reasons: BTreeSet<&'a str>,
+    /// The value, the label and the number of clusters of each state, among those that the form selects.
+    states: Vec<(&'static str, &'static str, usize)>,
+    rows: &'a [ClusterRow<'a>],
+    page_size: usize,
     pager: Pager,
 }
 
-struct ClusterTile<'a> {
-    status: &'a ClusterStatusView,
-    findings: Vec<&'a FindingView>,
-    health: ClusterHealth,
-    /// The value of the label by which the tiles are grouped.
-    group: Option<&'a String>,
-    backup_age_ms: Option<u64>,
-}
-
-impl ClusterTile<'_> {
-    fn badge(&self) -> (&'static str, String) {
-        text::health(&self.status.verdict, self.health)
-    }
-}
-
-impl FleetPage<'_> {
+impl<'a> FleetPage<'a> {
     /// Returns the style of the headline, which shows the worst state of any cluster.
     fn tone(&self) -> &'static str {
-        let is_unprotected = !self.report.standing.clusters_unprotected.is_empty();
-        match (self.protected, self.unhealthy) {
-            _ if self.outage.is_some() || is_unprotected => "bad",
-            (0, 0) => "bad",
-            (_, 0) => "good",
+        let StatusReportView { standing, status, .. } = self.report;
+        let is_idle = status.clusters.iter().all(|it| it.cluster.revoked);
+        match self.unhealthy + status.clusters_missing_data().len() {
+            _ if self.outage.is_some() || is_idle || !standing.clusters_unprotected.is_empty() => {
+                "bad"
+            }
+            0 => "good",
             _ => "warn",
         }
     }
 
-    /// Returns the summary, preceded by the clusters that have lost data.
-    fn headline(&self) -> String {
-        let (standing, summary) =
-            (&self.report.standing, text::capitalized(&self.report.standing.summary));
-        let clusters = standing.needs.iter().filter_map(|it| loss(it)?.cluster.clone());
-        match &Vec::from_iter(clusters.collect::<BTreeSet<_>>())[..] {
-            [] => summary,
-            names => format!("Data is missing in {}. {summary}", first_names(names)),
-        }
+    /// Returns the value of the label by which the tiles are grouped.
+    fn group_of(&self, tile: &ClusterRow<'a>) -> Option<&'a String> {
+        tile.status.cluster.labels.get(self.group_key)
     }
 
-    fn timeline(&self, tile: &ClusterTile<'_>) -> Option<&Timeline> {
+    fn groups(&self) -> Vec<&'a [ClusterRow<'a>]> {
+        self.rows.chunk_by(|a, b| self.group_of(a) == self.group_of(b)).collect()
+    }
+
+    fn is_filtered(&self) -> bool {
+        ["name", "selector", "reason", "problems", "state"]
+            .iter()
+            .any(|it| self.request.query.has(it))
+    }
+
+    /// Returns the `aria-sort` of a column, and the address that sorts by it or reverses its order.
+    fn sort_link(&self, column: &str) -> (&'static str, String) {
+        let (direction, sign) = match cluster_table::order(&self.request.query) {
+            (sorted, false) if sorted == column => ("ascending", "-"),
+            (sorted, true) if sorted == column => ("descending", ""),
+            _ => ("none", ""),
+        };
+        (direction, self.request.url_with("sort", format!("{sign}{column}")))
+    }
+
+    /// Returns the address that adds a label to the filter, unless a selector cannot express it.
+    fn label_url(&self, key: &str, value: &str) -> Option<String> {
+        let is_plain = |it: char| it.is_alphanumeric() || "-_./".contains(it);
+        let term = format!("{key}={value}");
+        let others = self.request.query.text("selector").into_iter().flat_map(|it| it.split(','));
+        let terms = Vec::from_iter(others.filter(|it| *it != term).chain([term.as_str()]));
+        let url = || self.request.url_with("selector", terms.join(","));
+        key.chars().chain(value.chars()).all(is_plain).then(url)
+    }
+
+    fn timeline(&self, tile: &ClusterRow<'_>) -> Option<&Timeline> {
         self.timelines.get(tile.status.cluster.name.as_str())
     }
 
@@ -122,84 +137,72 @@ pub(crate) async fn show(request: &PageRequest) -> Result<Reply> {
     let label_keys: BTreeSet<&str> = label_keys.map(String::as_str).collect();
     let usual_key = ["env", "environment"].into_iter().find(|key| label_keys.contains(key));
     let group_key = query.text("group").or(usual_key).unwrap_or(NO_GROUP);
-    let mut tiles = tiles(report, group_key);
-    let protected = tiles.iter().filter(|it| it.health == ClusterHealth::Protected).count();
-    let unhealthy = tiles.iter().filter(|it| it.health < ClusterHealth::Protected).count();
+    let mut rows = cluster_table::rows(report);
+    let is_table = rows.len() > TILES_MAX;
+    let unhealthy = rows.iter().filter(|it| it.health < ClusterHealth::Protected).count();
+    let reasons = rows.iter().flat_map(|row| &row.problems).map(|it| it.0);
+    let reasons = reasons.chain(query.text("reason")).collect();
     let name = query.get("name").trim().to_lowercase();
-    tiles.retain(|ClusterTile { status, health, .. }| {
+    rows.retain(|ClusterRow { status, health, .. }| {
         status.cluster.name.contains(&name)
             && selector.matches(|key| status.cluster.labels.get(key))
             && (!query.has("problems") || *health < ClusterHealth::Protected)
     });
-    let (tiles, pager) = request.paginate(&tiles, TILES_PER_PAGE);
-    let groups = tiles.chunk_by(|a, b| a.group == b.group).collect();
-    let is_compact = tiles.len() > DETAILED_TILES_MAX;
+    if let Some(reason) = query.text("reason") {
+        rows.retain(|row| row.problems.iter().any(|it| it.0 == reason));
+    }
+    let number = |state| rows.iter().filter(|row| row.has_state(state)).count();
+    let states = STATES.map(|(state, label)| (state, label, number(state))).into();
+    rows.retain(|row| row.has_state(query.get("state")));
+    cluster_table::sort(&mut rows, cluster_table::order(query));
+    if !is_table {
+        rows.sort_by_key(|row| row.status.cluster.labels.get(group_key).ok_or(()));
+    }
+    let page_size = PAGE_SIZES.into_iter().find(|it| it.to_string() == query.get("rows"));
+    let page_size = page_size.unwrap_or(PAGE_SIZES[0]);
+    let (rows, pager) = request.paginate(&rows, page_size);
     // Without a quorum, backups can be neither listed nor decrypted.
     let (deletions, timelines) = if outage.is_some() {
         (Deletions::default(), BTreeMap::new())
     } else {
         let deletions = Deletions::look_up(request, &report.status.findings).await;
         let timelines =
-            timelines(request, report, if is_compact { &[] } else { tiles }, &deletions).await;
+            timelines(request, report, if is_table { &[] } else { rows }, &deletions).await;
         (deletions, timelines)
     };
-    let [problems, mut more_problems] = problem_rows(request, &report.standing.needs, &deletions);
+    let problems = problems::rows(request, &report.standing.needs, &deletions);
+    let (problems, mut more_problems) =
+        split_shown(problems, |row| row.rank, PROBLEMS_SHOWN, PROBLEMS_SHOWN);
+    let more_losses = more_problems.iter().filter(|row| row.rank == ProblemRank::Loss).count();
     let omitted_problems = more_problems.len().saturating_sub(PROBLEMS_MAX);
     more_problems.truncate(PROBLEMS_MAX);
     let page = FleetPage {
         request,
         report,
         outage,
-        protected,
         unhealthy,
         problems,
         omitted_problems,
         more_problems,
-        is_compact,
+        more_losses,
+        is_table,
         timelines,
         label_keys,
         group_key,
-        groups,
+        reasons,
+        states,
+        rows,
+        page_size,
         pager,
     };
     Reply::page("Fleet", &page, Some(if deletions.is_loading() { IN_PROGRESS } else { LIVE }))
-}
-
-/// Returns the finding of a problem that is a data loss.
-fn loss(problem: &HealthProblem) -> Option<&FindingView> {
-    match &problem.cause {
-        ProblemCause::Finding(finding) if finding.is_data_loss() => Some(finding),
-        _ => None,
-    }
-}
-
-/// Returns the rows that are always visible, and the others. The newest data losses come first, unless
-/// the quorum that their restore needs is lost.
-fn problem_rows(
-    request: &PageRequest,
-    all: &[HealthProblem],
-    deletions: &Deletions,
-) -> [Vec<ProblemRow>; 2] {
-    let (mut losses, mut others): (Vec<_>, Vec<_>) = all.iter().partition(|it| loss(it).is_some());
-    losses.sort_by_key(|it| std::cmp::Reverse(loss(it).map(|it| it.since_ms)));
-    let is_outage = |it: &mut &HealthProblem| {
-        matches!(it.cause, ProblemCause::CoordinatorUnreachable) && it.severity == "critical"
-    };
-    let outages = others.extract_if(.., is_outage).collect();
-    let [mut first, mut losses, mut others] =
-        [outages, losses, others].map(|it| problems::rows(request, it, deletions));
-    first.extend(losses.drain(..losses.len().min(PROBLEMS_SHOWN)));
-    let room = PROBLEMS_SHOWN.saturating_sub(first.len()).max(1);
-    first.extend(others.drain(..others.len().min(room)));
-    losses.append(&mut others);
-    [first, losses]
 }
 
 /// Returns the timelines of the tiles that have been loaded, and loads the others in the background.
 async fn timelines<'a>(
     request: &PageRequest,
     report: &StatusReportView,
-    tiles: &[ClusterTile<'a>],
+    tiles: &[ClusterRow<'a>],
     deletions: &Deletions,
 ) -> BTreeMap<&'a str, Timeline> {
     let (is_awaited, now) = (tiles.len() <= AWAITED_TILES_MAX, report.now);
@@ -220,27 +223,4 @@ async fn timelines<'a>(
         }
     }
     timelines
-}
-
-/// Returns the tiles by group, and worst first within a group.
-fn tiles<'a>(report: &'a StatusReportView, group_key: &str) -> Vec<ClusterTile<'a>> {
-    let mut findings = BTreeMap::<_, Vec<_>>::new();
-    for finding in &report.status.findings {
-        findings.entry(finding.cluster.as_ref()).or_default().push(finding);
-    }
-    let tiles = report.status.clusters.iter().map(|status| {
-        let findings = findings.remove(&Some(&status.cluster.name)).unwrap_or_default();
-        ClusterTile {
-            status,
-            health: status.health(&findings, report.now),
-            findings,
-            group: status.cluster.labels.get(group_key),
-            backup_age_ms: status
-                .last_good_backup_ms()
-                .map(|at| report.now.as_millis().saturating_sub(at)),
-        }
-    });
-    let mut tiles: Vec<_> = tiles.collect();
-    tiles.sort_by_key(|it| (it.group.is_none(), it.group, it.health, &it.status.cluster.name));
-    tiles
 }

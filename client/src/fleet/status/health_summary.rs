@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use coordinator_core::finding_kinds::{
-    ACCESS_UNREVIEWED, AGENT_OFFLINE, COORDINATOR_SILENT, GRANT_UNSIGNED, KEY_LINEAGE_UNAPPROVED,
-    NEW_SIGNING_KEY, RECOVERED_BY_FORCE, RESTORED, RPO_MISSED,
+    ACCESS_UNREVIEWED, AGENT_OFFLINE, BUCKET_UNREACHABLE, COORDINATOR_SILENT, GRANT_UNSIGNED,
+    KEY_LINEAGE_UNAPPROVED, NEW_SIGNING_KEY, RECOVERED_BY_FORCE, RESTORED, RPO_MISSED,
 };
 use jiff::tz::TimeZone;
 
@@ -19,9 +19,10 @@ use crate::fleet::clusters::ClusterView;
 use crate::fleet::findings::FindingView;
 use crate::fleet::protection::SourceFreshnessView;
 use crate::fleet::status::cluster_health::ClusterHealth;
+use crate::fleet::status::problem_ranking::{ProblemRank, kind_label, ranked};
 use crate::fleet::status::{ClusterStatusView, NodeView, StatusView};
 use crate::fleet::verdict::{Reason, kind};
-use crate::name_list::first_names;
+use crate::name_list::{NAMED_MAX, first_names};
 
 /// Returns whether a finding is open only until a recovery is finished.
 fn is_recovery_step(finding: &FindingView) -> bool {
@@ -42,6 +43,11 @@ pub struct HealthProblem {
     /// The origin of the problem, for choosing an action.
     #[serde(skip)]
     pub cause: ProblemCause,
+    /// The kind of problem in a few words, for tables and headlines.
+    #[serde(skip)]
+    pub label: String,
+    #[serde(skip)]
+    pub rank: ProblemRank,
     /// Sort key within a severity: coordinators, then clusters, then findings, with the oldest
     /// first.
     #[serde(skip)]
@@ -66,6 +72,9 @@ pub enum ProblemCause {
 #[derive(Debug, Clone, Serialize)]
 pub struct HealthSummary {
     pub summary: String,
+    /// The start of `summary`, which is one short sentence.
+    #[serde(skip)]
+    pub headline: String,
     /// Clusters that are neither protected nor revoked. Worst first.
     pub clusters_unprotected: Vec<String>,
     /// Clusters that are not revoked and have no complete backup within their RPO or, without one,
@@ -86,7 +95,7 @@ impl ClusterStatusView {
     }
 
     /// Returns the age of the oldest of the sources' last good backups.
-    fn backup_age_ms(&self, now: LogTime) -> Option<u64> {
+    pub fn backup_age_ms(&self, now: LogTime) -> Option<u64> {
         let sources = self.cluster.protection.iter().flat_map(|it| &it.sources);
         let of_backup =
             || Some(now.millis_since(LogTime::from_millis(self.last_good_backup_ms()?)));
@@ -146,7 +155,15 @@ fn cluster_problems(
         };
         let place = (1, status.freshness_rank(now));
         let cause = ProblemCause::Verdict { cluster: name.clone(), kind: reason.kind.clone() };
-        HealthProblem { severity: "critical", what, help: reason.help.clone(), cause, place }
+        // The cluster's own findings are listed, so this one is the fleet's, which the user cannot see.
+        let (label, rank) = match &reason.finding {
+            Some(finding) if reason.kind == kind::CRITICAL_FINDING => {
+                (kind_label(finding), ProblemRank::SharedCause)
+            }
+            _ => (reason.label(), ProblemRank::Other),
+        };
+        let help = reason.help.clone();
+        HealthProblem { severity: "critical", what, help, cause, label, rank, place }
     });
     problems.collect()
 }
@@ -165,6 +182,8 @@ fn stopped_agent_problem(cluster: &ClusterView) -> HealthProblem {
             cluster.name
         ),
         cause: ProblemCause::AgentStopped { cluster: cluster.name.clone() },
+        label: "agent stopped".to_owned(),
+        rank: ProblemRank::Other,
         place: (1, u64::MAX),
     }
 }
@@ -177,6 +196,8 @@ fn unreachable_node_problem(node: &NodeView, has_majority: bool) -> HealthProble
         what: format!("{} at {} is unreachable", node.name, node.address),
         help: unreachable_node_help(&node.address, page),
         cause: ProblemCause::CoordinatorUnreachable,
+        label: "coordinator unreachable".to_owned(),
+        rank: if has_majority { ProblemRank::Other } else { ProblemRank::SharedCause },
         place: (0, node.node_id),
     }
 }
@@ -198,44 +219,82 @@ fn unreachable_node_help(address: &str, page: &str) -> String {
 fn finding_problem(finding: &FindingView, zone: &TimeZone) -> HealthProblem {
     let since = datetime::local(LogTime::from_millis(finding.since_ms), zone);
     let FindingView { remedy, kind, .. } = finding;
+    let (label, rank) = match finding.cluster {
+        None if finding.severity == "critical" => (kind_label(kind), ProblemRank::SharedCause),
+        _ if finding.is_data_loss() => ("data missing".to_owned(), ProblemRank::Loss),
+        _ => (kind_label(kind), ProblemRank::Other),
+    };
     HealthProblem {
         severity: finding.severity,
         what: format!("{}, since {since}: {}", finding.name(), finding.message),
         help: format!("{remedy}; for details, run `strongroom explain {kind}`"),
         cause: ProblemCause::Finding(Box::new(finding.clone())),
+        label,
+        rank,
         place: (2, finding.since_ms),
     }
 }
 
-/// Builds the summary sentence. `warned` is the number of protected clusters with a warning.
-fn sentence(
-    all: usize,
-    unprotected: &[&ClusterStatusView],
-    warned: usize,
-    revoked: usize,
-) -> String {
-    let name = |status: &&ClusterStatusView| match status.verdict.reasons.first() {
-        Some(reason) => format!("{} ({})", status.cluster.name, reason.label()),
-        None => status.cluster.name.clone(),
+/// Names a few unprotected clusters with their reasons, or counts many by their worst reason.
+fn describe_reasons(unprotected: &[&ClusterStatusView]) -> String {
+    let label = |status: &ClusterStatusView| {
+        status.verdict.reasons.first().map_or("unknown reason".to_owned(), Reason::label)
     };
-    let names = first_names(&unprotected.iter().map(name).collect::<Vec<_>>());
-    let sentence = match (all, unprotected.len()) {
-        (0, _) if revoked == 0 => return "no clusters are enrolled".to_owned(),
-        (0, _) => return "all clusters are revoked, so none is being backed up".to_owned(),
+    if unprotected.len() <= NAMED_MAX {
+        let named = unprotected.iter().map(|it| format!("{} ({})", it.cluster.name, label(it)));
+        return Vec::from_iter(named).join(", ");
+    }
+    let mut counts = BTreeMap::<String, usize>::new();
+    unprotected.iter().for_each(|status| *counts.entry(label(status)).or_default() += 1);
+    let mut counts = Vec::from_iter(counts);
+    counts.sort_by_key(|(_, number)| std::cmp::Reverse(*number));
+    Vec::from_iter(counts.iter().map(|(label, number)| format!("{label} ({number})"))).join(", ")
+}
+
+/// Returns the headline, and the details that follow it in the summary. The headline leads with the
+/// shared `cause`, and mentions every loss. `warned` is the number of protected clusters with a warning.
+fn sentence(
+    status: &StatusView,
+    unprotected: &[&ClusterStatusView],
+    cause: Option<&str>,
+    warned: usize,
+) -> (String, String) {
+    let revoked = status.clusters.iter().filter(|it| it.cluster.revoked).count();
+    let all = status.clusters.len() - revoked;
+    let state = match (all, unprotected.len()) {
+        (0, _) if revoked == 0 => "no clusters are enrolled".to_owned(),
+        (0, _) => "all clusters are revoked, so none is being backed up".to_owned(),
         (1, 0) if warned > 0 => "the only cluster is protected, but has a warning".to_owned(),
         (1, 0) => "the only cluster is protected".to_owned(),
-        (1, _) => format!("the only cluster is not protected: {names}"),
+        (1, _) => "the only cluster is not protected".to_owned(),
         (_, 0) if warned > 0 => {
             format!("all {all} clusters are protected, {warned} with a warning")
         }
         (_, 0) => format!("all {all} clusters are protected"),
-        (_, 1) => format!("1 of {all} clusters is not protected: {names}"),
-        (_, number) => format!("{number} of {all} clusters are not protected: {names}"),
+        (_, 1) => format!("1 of {all} clusters is not protected"),
+        (_, number) => format!("{number} of {all} clusters are not protected"),
     };
-    match revoked {
-        0 => sentence,
-        _ => format!("{sentence} (not counted: {})", count(revoked as u64, "revoked cluster")),
+    let loss = match Vec::from_iter(status.clusters_missing_data())[..] {
+        [] => None,
+        [name] => Some(format!("data is missing in {name}")),
+        ref names => Some(format!("data is missing in {} clusters", names.len())),
+    };
+    let (headline, mut details) = match (cause, loss) {
+        (_, Some(loss)) if unprotected.is_empty() && all > 0 => {
+            (loss, "; the last good backup is held, and backups are up to date".to_owned())
+        }
+        (Some(cause), None) => (format!("{cause}: {state}"), String::new()),
+        (Some(cause), Some(loss)) => (format!("{cause}: {state}, and {loss}"), String::new()),
+        (_, loss) => {
+            let reasons = Some(describe_reasons(unprotected)).filter(|it| !it.is_empty());
+            let loss = loss.map(|loss| format!("{loss}, and ")).unwrap_or_default();
+            (loss + &state, reasons.map(|it| format!(": {it}")).unwrap_or_default())
+        }
+    };
+    if revoked > 0 && all > 0 {
+        details += &format!(" (not counted: {})", count(revoked as u64, "revoked cluster"));
     }
+    (headline, details)
 }
 
 impl HealthSummary {
@@ -287,7 +346,11 @@ impl HealthSummary {
         for cluster in &unprotected {
             let own = findings_of(cluster);
             let is_listed = |reason: &Reason| {
-                own.iter().chain(&of_fleet).any(|it| reason.finding.as_ref() == Some(&it.kind))
+                let is_unchecked = reason.kind == kind::BACKUP_UNCHECKED;
+                own.iter().chain(&of_fleet).any(|it| {
+                    let is_outage = it.kind == BUCKET_UNREACHABLE.name && it.severity == "critical";
+                    reason.finding.as_ref() == Some(&it.kind) || is_unchecked && is_outage
+                })
             };
             needs.extend(cluster_problems(cluster, is_listed, now));
         }
@@ -325,28 +388,34 @@ impl HealthSummary {
         });
 
         let warned = protected.iter().filter(|it| health(it) != ClusterHealth::Protected).count();
-        let revoked = status.clusters.len() - counted.len();
-        let description = sentence(counted.len(), &unprotected, warned, revoked);
-        let summary = if !has_majority {
-            format!(
-                "no quorum: {reachable} of {voters} coordinators {} reachable, and {} are needed. Backups and \
-                 restores through the coordinators are unavailable",
-                if reachable == 1 { "is" } else { "are" },
-                voters / 2 + 1
-            )
+        let cause = ranked(&needs).into_iter().next().filter(|_| !unprotected.is_empty());
+        let cause = cause.filter(|it| it.rank == ProblemRank::SharedCause).map(|it| &*it.label);
+        let (mut headline, mut details) = sentence(status, &unprotected, cause, warned);
+        if !has_majority {
+            let verb = if reachable == 1 { "is" } else { "are" };
+            let needed = voters / 2 + 1;
+            headline = format!(
+                "no quorum: {reachable} of {voters} coordinators {verb} reachable, and {needed} are needed"
+            );
+            details = ". Backups and restores through the coordinators are unavailable".to_owned();
         } else if status.restoring {
-            "a coordinator snapshot is being restored; its clusters appear when the restore finishes".to_owned()
+            headline = "a coordinator snapshot is being restored".to_owned();
+            details = "; its clusters appear when the restore finishes".to_owned();
         } else if status.stale {
-            format!("according to one coordinator (possibly out of date), {description}")
+            headline.insert_str(0, "according to one coordinator (possibly out of date), ");
         } else if status.findings.iter().any(is_recovery_step) {
-            format!(
-                "{description}; the recovery is unfinished: run `strongroom fleet recover --finish`"
-            )
-        } else {
-            description
-        };
-        let clusters_unprotected = names(&unprotected);
-        Self { summary, clusters_unprotected, clusters_behind, clusters_with_loss, needs }
+            details += "; the recovery is unfinished: run `strongroom fleet recover --finish`";
+        }
+        let (summary, clusters_unprotected) = (format!("{headline}{details}"), names(&unprotected));
+        Self { summary, headline, clusters_unprotected, clusters_behind, clusters_with_loss, needs }
+    }
+
+    /// Returns the part of the summary that follows the headline.
+    pub fn details(&self) -> &str {
+        let rest = self.summary.strip_prefix(&self.headline).unwrap_or_default();
+        let rest = rest.trim_start_matches([':', ';', '.', ' ']);
+        let enclosed = rest.strip_prefix('(').and_then(|it| it.strip_suffix(')'));
+        enclosed.filter(|it| !it.contains('(')).unwrap_or(rest)
     }
 }
 

@@ -2,6 +2,7 @@
 
 pub mod cluster_health;
 pub mod health_summary;
+pub mod problem_ranking;
 mod quorum_probe;
 
 use std::collections::BTreeSet;
@@ -199,6 +200,14 @@ impl From<&v1::GetStatusResponse> for StatusView {
             clusters: status.clusters.iter().map(cluster_status).collect(),
             findings: status.findings.iter().map(FindingView::from).collect(),
         }
+    }
+}
+
+impl StatusView {
+    /// Returns the names of the clusters that have an open finding about missing data.
+    pub fn clusters_missing_data(&self) -> BTreeSet<&str> {
+        let losses = self.findings.iter().filter(|finding| finding.is_data_loss());
+        losses.filter_map(|finding| finding.cluster.as_deref()).collect()
     }
 }
 
