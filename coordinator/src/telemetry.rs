@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use coordinator_core::{AuditSender, Outcome, SnapshotRow};
+use coordinator_core::{AuditSender, BundleLocation, BundleLocationState, Outcome, SnapshotRow};
 use metrics::{
     Unit, counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram,
 };
@@ -51,16 +51,21 @@ proto::metric_names! {
     NEWEST_BACKUP Gauge "strongroom_newest_point_timestamp_seconds" "Commit time of a cluster's newest complete backup, as applied on this coordinator, by cluster name (in `cluster` and `member_cluster`); the registration time if there is none; NaN after the cluster is deleted.";
     COMPLETE_BACKUP Gauge "strongroom_cluster_newest_proved_point_timestamp_seconds" "Commit time of a cluster's newest complete backup that has no lost bundles, by `member_cluster`; 0 if there is none.";
     CLUSTER_PROTECTED Gauge "strongroom_cluster_protected" "1 if a cluster is protected and 0 if not, by `member_cluster`; NaN if it is revoked or deleted, or while this coordinator has no leader.";
-    UNPROTECTED_REASONS Gauge "strongroom_cluster_unprotected_reasons" "Reasons why a cluster is not protected, by `member_cluster` and `reason`; absent until the first, 0 after the last has ended.";
+    UNPROTECTED_REASONS Gauge "strongroom_cluster_unprotected_reasons" "Reasons why a cluster is not protected, by `member_cluster` and `reason`; absent until the first, 0 after the last has ended, and unchanged while this coordinator has no leader.";
     CLUSTER_LABEL Gauge "strongroom_cluster_label" "1 for each label of a cluster, by `member_cluster` and `cluster_label` (such as `env=prod`); 0 after the label is removed.";
     CLUSTER_BACKUPS Gauge "strongroom_cluster_points" "Retained backups, by `member_cluster`.";
     CLUSTER_BYTES Gauge "strongroom_cluster_stored_bytes" "Encrypted size of a cluster's backups, excluding replicas, by `member_cluster`.";
     CLUSTER_FINDINGS Gauge "strongroom_cluster_findings" "Open findings of a cluster, by `member_cluster` and severity.";
-    AGENT_SEEN Gauge "strongroom_cluster_agent_seen_timestamp_seconds" "Time at which a cluster's agent last contacted this coordinator or committed a backup, by `member_cluster`; 0 if never. An agent contacts only one coordinator, so use the maximum.";
+    AGENT_SEEN Gauge "strongroom_cluster_agent_seen_timestamp_seconds" "Time at which a cluster's agent last contacted this coordinator or committed a backup, by `member_cluster`; 0 if never, and NaN if it is revoked. An agent contacts only one coordinator, so use the maximum.";
     CLUSTER_RPO Gauge "strongroom_cluster_rpo_seconds" "The RPO that a cluster's policies set, by `member_cluster`; 0 if there is none.";
     SOURCE_BACKUP Gauge "strongroom_cluster_source_backup_timestamp_seconds" "Commit time of the last backup that read a source completely and is neither damaged nor emptied, by `member_cluster` and `source`; the time the source was added if there is none; NaN after it is removed.";
     DRILL_PASSED Gauge "strongroom_cluster_drill_passed_timestamp_seconds" "Time at which a cluster last passed a drill, by `member_cluster`; 0 if never.";
     DRILL_OVERDUE Gauge "strongroom_cluster_drill_overdue" "1 if a cluster has not passed a drill within the interval that its policies set, by `member_cluster`.";
+    CLUSTER_REVOKED Gauge "strongroom_cluster_revoked" "1 if a cluster's agent is revoked, by `member_cluster`.";
+    CLUSTER_LOSS Gauge "strongroom_cluster_loss_timestamp_seconds" "Time at which a cluster's agent last reported a deletion or overwrite that is still open, by `member_cluster`; 0 if there is none.";
+    OUTAGE Gauge "strongroom_outage" "1 during an outage that stops all backups (`phase` active), and for ten minutes after it or a restart (`phase` catching-up).";
+    BUCKET_USED Gauge "strongroom_bucket_used" "1 if new backups are stored in the bucket.";
+    BUCKET_LOCKED Gauge "strongroom_bucket_locked_until_timestamp_seconds" "Time until which Object Lock protects all backups; 0 if the coordinators extend no locks.";
     FINDINGS_STANDING Gauge "strongroom_findings_standing" "Open findings, by kind, severity and scope (`member_cluster`, `peer`, or neither for the fleet); absent until the first is raised, 0 after the last is cleared.";
     FINDINGS Gauge "strongroom_findings" "Open findings, by severity (info, warning, critical), as applied on this coordinator.";
     BUNDLES Gauge "strongroom_bundles" "Bundles stored on this coordinator.";
@@ -334,6 +339,9 @@ pub(crate) const SEVERITIES: [Severity; 3] =
 /// The metric values of one cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ClusterGauges {
+    pub(crate) is_revoked: bool,
+    /// When an open deletion or overwrite was last reported.
+    pub(crate) last_loss: Option<LogTime>,
     pub(crate) registered: LogTime,
     /// Commit time of the newest complete backup that has no lost bundles.
     pub(crate) last_complete: Option<LogTime>,
@@ -372,11 +380,14 @@ pub(crate) fn cluster(name: &str, figures: Option<&ClusterGauges>) {
     let member = || ("member_cluster", name.to_owned());
     let newest = number(&|figures| seconds(figures.last_complete.unwrap_or(figures.registered)));
     gauge!(NEWEST_BACKUP, &[("cluster", name.to_owned()), member()]).set(newest);
+    let expected = figures.filter(|figures| !figures.is_revoked);
     for (metric, value) in [
+        (CLUSTER_REVOKED, number(&|figures| f64::from(figures.is_revoked))),
+        (CLUSTER_LOSS, number(&|figures| figures.last_loss.map_or(0.0, seconds))),
         (COMPLETE_BACKUP, number(&|figures| figures.last_complete.map_or(0.0, seconds))),
         (CLUSTER_BACKUPS, number(&|figures| as_f64(figures.backups))),
         (CLUSTER_BYTES, number(&|figures| as_f64(figures.stored_bytes))),
-        (AGENT_SEEN, number(&|figures| figures.agent_seen.map_or(0.0, seconds))),
+        (AGENT_SEEN, expected.map_or(f64::NAN, |it| it.agent_seen.map_or(0.0, seconds))),
         (CLUSTER_RPO, number(&|figures| as_f64(figures.rpo_ms.unwrap_or(0)) / 1000.0)),
         (DRILL_PASSED, number(&|figures| figures.drill_passed.map_or(0.0, seconds))),
         (DRILL_OVERDUE, number(&|figures| f64::from(figures.is_drill_overdue))),
@@ -393,6 +404,25 @@ pub(crate) fn cluster(name: &str, figures: Option<&ClusterGauges>) {
     for has_succeeded in [true, false] {
         restores(name, has_succeeded).increment(0);
     }
+}
+
+/// The stage of an outage.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OutagePhase {
+    Active,
+    CatchingUp,
+}
+
+pub(crate) fn outage(current: Option<OutagePhase>) {
+    for (name, phase) in [("active", OutagePhase::Active), ("catching-up", OutagePhase::CatchingUp)]
+    {
+        gauge!(OUTAGE, "phase" => name).set(f64::from(current == Some(phase)));
+    }
+}
+
+pub(crate) fn bucket(location: &BundleLocationState) {
+    gauge!(BUCKET_USED).set(f64::from(location.to == BundleLocation::Bucket));
+    gauge!(BUCKET_LOCKED).set(seconds(location.locked_until));
 }
 
 /// Updates whether a cluster has a label, which is given as `KEY=VALUE`.

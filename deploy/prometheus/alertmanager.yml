@@ -17,8 +17,11 @@ receivers:
         send_resolved: true
         title: &title '[{{ .Status | toUpper }}] {{ .CommonLabels.alertname }} ({{ .CommonLabels.severity }})'
         text: &text |-
-          {{ range .Alerts -}}
-          {{ if eq .Status "resolved" }}Resolved: {{ end }}{{ .Annotations.summary }}
+          {{ range $i, $it := .Alerts.Firing }}{{ if lt $i 10 }}{{ $it.Annotations.summary }}
+          {{ end }}{{ end -}}
+          {{ range $i, $it := .Alerts.Resolved }}{{ if lt $i 10 }}Resolved: {{ $it.Annotations.summary }}
+          {{ end }}{{ end -}}
+          {{ if gt (len .Alerts) 10 }}In total, {{ len .Alerts.Firing }} firing and {{ len .Alerts.Resolved }} resolved.
           {{ end -}}
           Runbook: {{ .CommonAnnotations.runbook_url }}
 

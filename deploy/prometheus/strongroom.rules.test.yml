@@ -18,7 +18,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: strongroom, member_cluster: harbour}
             exp_annotations:
-              summary: "Cluster harbour is not protected"
+              summary: "Cluster harbour is not protected: rpo-missed"
               description: "Run `strongroom cluster show harbour` for the reasons and their fixes."
               runbook: docs/operations/alerts.md#strongroomclusternotbackedup
               runbook_url: "https://docs.example.com/strongroom/operations/alerts.md#strongroomclusternotbackedup"
@@ -38,7 +38,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: strongroom, member_cluster: harbour}
             exp_annotations:
-              summary: "The agent of cluster harbour has sent no heartbeat for 1h 11m 0s"
+              summary: "The agent of cluster harbour has sent no heartbeat for over an hour"
               description: "The agent is not running or cannot reach any coordinator. Check its log."
               runbook: docs/operations/alerts.md#strongroomagentsilent
               runbook_url: "file:///usr/share/doc/strongroom/docs/operations/alerts.md#strongroomagentsilent"
@@ -49,8 +49,8 @@ tests:
     input_series:
       - {series: 'strongroom_agent_backup_seconds_count{job="strongroom-agents", instance="a", member_cluster="harbour", result="failed"}', values: 0x60 1 2x10 4x90}
     alert_rule_test:
-      - {eval_time: 70m, alertname: StrongroomAgentBackupsFail}
-      - eval_time: 75m
+      - {eval_time: 75m, alertname: StrongroomAgentBackupsFail}
+      - eval_time: 80m
         alertname: StrongroomAgentBackupsFail
         exp_alerts:
           - exp_labels: {severity: warning, job: strongroom-agents, member_cluster: harbour}
@@ -100,8 +100,8 @@ tests:
   - name: a second loss while the first is open
     interval: 1m
     input_series:
-      - {series: 'strongroom_findings_standing{job="strongroom", instance="a", kind="source-mass-deletion", member_cluster="harbour", severity="warning"}', values: _x5 1x120 2x70}
-      - {series: 'strongroom_findings_standing{job="strongroom", instance="a", kind="source-mass-deletion", member_cluster="mill", severity="info"}', values: _x5 1x190}
+      - {series: 'strongroom_cluster_loss_timestamp_seconds{job="strongroom", instance="a", member_cluster="harbour"}', values: 0x4 300x119 7500x70}
+      - {series: 'strongroom_cluster_loss_timestamp_seconds{job="strongroom", instance="a", member_cluster="mill"}', values: 0x195}
     alert_rule_test:
       - {eval_time: 4m, alertname: StrongroomDataLoss}
       - eval_time: 6m
@@ -116,6 +116,116 @@ tests:
       - {eval_time: 100m, alertname: StrongroomDataLoss}
       - {eval_time: 130m, alertname: StrongroomDataLoss, exp_alerts: *loss}
       - {eval_time: 190m, alertname: StrongroomDataLoss}
+
+  - name: a bucket outage from minute 20 to 60 starts alerts only for separate and lasting problems
+    interval: 1m
+    input_series:
+      - {series: 'strongroom_outage{job="strongroom", instance="a", phase="active"}', values: 0x19 1x39 0x40}
+      - {series: 'strongroom_outage{job="strongroom", instance="a", phase="catching-up"}', values: 0x59 1x9 0x30}
+      - {series: 'strongroom_cluster_unprotected_reasons{job="strongroom", instance="a", member_cluster="early", reason="rpo-missed"}', values: 1x100}
+      - {series: 'strongroom_findings_standing{job="strongroom", instance="a", member_cluster="early", kind="backup-failing", severity="critical"}', values: 1x100}
+      - {series: 'strongroom_cluster_unprotected_reasons{job="strongroom", instance="a", member_cluster="healthy", reason="rpo-missed"}', values: 0x24 1x42 0x32}
+      - {series: 'strongroom_findings_standing{job="strongroom", instance="a", member_cluster="healthy", kind="backup-failing", severity="critical"}', values: 0x24 1x42 0x32}
+      - {series: 'strongroom_cluster_unprotected_reasons{job="strongroom", instance="a", member_cluster="lasting", reason="rpo-missed"}', values: 0x24 1x75}
+      - {series: 'strongroom_cluster_unprotected_reasons{job="strongroom", instance="a", member_cluster="separate", reason="source-emptied"}', values: 0x24 1x75}
+      - {series: 'strongroom_agent_backup_seconds_count{job="strongroom-agents", instance="a", member_cluster="healthy", result="failed"}', values: 0x19 1+1x40 41x40}
+    promql_expr_test:
+      - expr: max by (alertname, member_cluster) (ALERTS{alertstate="firing", member_cluster!=""})
+        eval_time: 55m
+        exp_samples:
+          - {labels: '{alertname="StrongroomClusterNotBackedUp", member_cluster="early"}', value: 1}
+          - {labels: '{alertname="StrongroomFindingCritical", member_cluster="early"}', value: 1}
+          - {labels: '{alertname="StrongroomClusterNotBackedUp", member_cluster="separate"}', value: 1}
+      - expr: max by (alertname, member_cluster) (ALERTS{alertstate="firing", member_cluster!=""})
+        eval_time: 68m
+        exp_samples:
+          - {labels: '{alertname="StrongroomClusterNotBackedUp", member_cluster="early"}', value: 1}
+          - {labels: '{alertname="StrongroomFindingCritical", member_cluster="early"}', value: 1}
+          - {labels: '{alertname="StrongroomClusterNotBackedUp", member_cluster="separate"}', value: 1}
+      - expr: max by (alertname, member_cluster) (ALERTS{alertstate="firing", member_cluster!=""})
+        eval_time: 85m
+        exp_samples:
+          - {labels: '{alertname="StrongroomClusterNotBackedUp", member_cluster="early"}', value: 1}
+          - {labels: '{alertname="StrongroomFindingCritical", member_cluster="early"}', value: 1}
+          - {labels: '{alertname="StrongroomClusterNotBackedUp", member_cluster="separate"}', value: 1}
+          - {labels: '{alertname="StrongroomClusterNotBackedUp", member_cluster="lasting"}', value: 1}
+
+  - name: all coordinators are down from minute 20 to 50, and need a minute to load their state
+    interval: 1m
+    input_series:
+      - {series: 'strongroom_raft_has_leader{job="strongroom", instance="a"}', values: 1x19 stale _x29 1x20}
+      - {series: 'strongroom_cluster_unprotected_reasons{job="strongroom", instance="a", member_cluster="early", reason="no-backup"}', values: 1x19 stale _x30 1x8 0x10}
+      - {series: 'strongroom_findings_standing{job="strongroom", instance="a", member_cluster="early", kind="agent-disk-full", severity="critical"}', values: 1x19 stale _x30 1x8 0x10}
+    promql_expr_test:
+      - expr: max by (alertname, member_cluster) (ALERTS{alertstate="firing", member_cluster!=""})
+        eval_time: 40m
+        exp_samples:
+          - {labels: '{alertname="StrongroomClusterNotBackedUp", member_cluster="early"}', value: 1}
+          - {labels: '{alertname="StrongroomFindingCritical", member_cluster="early"}', value: 1}
+      - expr: max by (alertname, member_cluster) (ALERTS{alertstate="firing", member_cluster!=""})
+        eval_time: 50m
+        exp_samples:
+          - {labels: '{alertname="StrongroomClusterNotBackedUp", member_cluster="early"}', value: 1}
+          - {labels: '{alertname="StrongroomFindingCritical", member_cluster="early"}', value: 1}
+      - expr: max by (alertname, member_cluster) (ALERTS{alertstate="firing", member_cluster!=""})
+        eval_time: 55m
+        exp_samples:
+          - {labels: '{alertname="StrongroomClusterNotBackedUp", member_cluster="early"}', value: 1}
+          - {labels: '{alertname="StrongroomFindingCritical", member_cluster="early"}', value: 1}
+      - expr: max by (alertname, member_cluster) (ALERTS{alertstate="firing", member_cluster!=""})
+        eval_time: 62m
+        exp_samples: []
+
+  - name: a coordinator that is cut off keeps no alert open
+    interval: 1m
+    input_series:
+      - {series: 'strongroom_raft_has_leader{job="strongroom", instance="a"}', values: 1x30}
+      - {series: 'strongroom_raft_has_leader{job="strongroom", instance="b"}', values: 1x14 0x15}
+      - {series: 'strongroom_cluster_unprotected_reasons{job="strongroom", instance="a", member_cluster="early", reason="no-backup"}', values: 1x19 0x10}
+      - {series: 'strongroom_cluster_unprotected_reasons{job="strongroom", instance="b", member_cluster="early", reason="no-backup"}', values: 1x30}
+    promql_expr_test:
+      - expr: max by (alertname, member_cluster) (ALERTS{alertstate="firing", member_cluster!=""})
+        eval_time: 18m
+        exp_samples:
+          - {labels: '{alertname="StrongroomClusterNotBackedUp", member_cluster="early"}', value: 1}
+      - expr: max by (alertname, member_cluster) (ALERTS{alertstate="firing", member_cluster!=""})
+        eval_time: 22m
+        exp_samples: []
+
+  - name: a revoked agent that keeps running
+    interval: 1m
+    input_series:
+      - {series: 'strongroom_cluster_revoked{job="strongroom", instance="a", member_cluster="quay"}', values: 1x30}
+      - {series: 'strongroom_agent_backup_seconds_count{job="strongroom-agents", instance="a", member_cluster="quay", result="failed"}', values: 0+1x30}
+    promql_expr_test:
+      - expr: max by (alertname, member_cluster) (ALERTS{alertstate="firing", member_cluster!=""})
+        eval_time: 30m
+        exp_samples: []
+
+  - name: a loss just after a cleared one, an old loss with a gap in scraping, and a loss during a long gap
+    interval: 1m
+    input_series:
+      - {series: 'strongroom_cluster_loss_timestamp_seconds{job="strongroom", instance="a", member_cluster="again"}', values: 60x99 0x4 6300x120}
+      - {series: 'strongroom_cluster_loss_timestamp_seconds{job="strongroom", instance="a", member_cluster="old"}', values: 60x99 stale _x9 60x120}
+      - {series: 'strongroom_cluster_loss_timestamp_seconds{job="strongroom", instance="a", member_cluster="unseen"}', values: 0x69 stale _x119 4800x70}
+    promql_expr_test:
+      - expr: max by (alertname, member_cluster) (ALERTS{alertstate="firing", member_cluster!=""})
+        eval_time: 104m
+        exp_samples: []
+      - expr: max by (alertname, member_cluster) (ALERTS{alertstate="firing", member_cluster!=""})
+        eval_time: 106m
+        exp_samples:
+          - {labels: '{alertname="StrongroomDataLoss", member_cluster="again"}', value: 1}
+      - expr: max by (alertname, member_cluster) (ALERTS{alertstate="firing", member_cluster!=""})
+        eval_time: 166m
+        exp_samples: []
+      - expr: max by (alertname, member_cluster) (ALERTS{alertstate="firing", member_cluster!=""})
+        eval_time: 191m
+        exp_samples:
+          - {labels: '{alertname="StrongroomDataLoss", member_cluster="unseen"}', value: 1}
+      - expr: max by (alertname, member_cluster) (ALERTS{alertstate="firing", member_cluster!=""})
+        eval_time: 255m
+        exp_samples: []
 
   - name: one fleet is down while another has a leader
     interval: 1m
@@ -283,6 +393,10 @@ tests:
       - {series: 'strongroom_cluster_protected{job="strongroom", instance="a", member_cluster="harbour"}', values: _x20 1x40}
       - {series: 'strongroom_cluster_agent_seen_timestamp_seconds{job="strongroom", instance="a", member_cluster="harbour"}', values: _x20 0x40}
       - {series: 'strongroom_raft_is_leader{job="strongroom", instance="a"}', values: _x20 0x40}
+      - {series: 'strongroom_cluster_loss_timestamp_seconds{job="strongroom", instance="a", member_cluster="harbour"}', values: _x20 0x40}
+      - {series: 'strongroom_cluster_revoked{job="strongroom", instance="a", member_cluster="harbour"}', values: _x20 0x40}
+      - {series: 'strongroom_outage{job="strongroom", instance="a", phase="active"}', values: _x20 0x40}
+      - {series: 'strongroom_raft_has_leader{job="strongroom", instance="a"}', values: _x20 1x40}
       - {series: 'strongroom_raft_term{job="strongroom", instance="a"}', values: _x20 0x40}
       - {series: 'strongroom_raft_voters{job="strongroom", instance="a"}', values: _x20 0x40}
       - {series: 'strongroom_raft_voters_ready{job="strongroom", instance="a"}', values: _x20 0x40}

@@ -8,26 +8,60 @@
 groups:
   - name: strongroom-clusters
     rules:
+      # Fleets that have no leader, or no running coordinator. Their metrics cannot show that a problem has ended, so
+      # firing alerts continue (`or ALERTS`), until the returning coordinators have had two minutes to catch up.
+      - record: strongroom:leader_missing
+        expr: max by (job) (present_over_time(strongroom_raft_has_leader[1d])) unless max by (job) (strongroom_raft_has_leader) == 1
+      - record: strongroom:no_leader
+        expr: max_over_time(strongroom:leader_missing[2m])
+
+      # Coordinators whose state may be outdated, while others have a leader.
+      - record: strongroom:cut_off
+        expr: max by (job, instance) (strongroom_raft_has_leader == 0 and on (job) strongroom_raft_has_leader == 1)
+
+      # Fleets in which no cluster can back up, or the agents are still catching up. The outage has its own alert, so
+      # its symptoms start no others.
+      - record: strongroom:outage
+        expr: min by (job) (max by (job, instance) (strongroom_outage)) == 1
+
       # All coordinators report the same cluster and finding metrics, so these rules need only one to be up.
       - alert: StrongroomClusterNotBackedUp
         # The coordinators decide whether a cluster is protected: see docs/status.md. StrongroomFindingCritical reports
         # a critical finding once, even if it affects every cluster.
-        expr: max by (job, member_cluster) (strongroom_cluster_unprotected_reasons{reason!="critical-finding"}) > 0
+        expr: |
+          max by (job, member_cluster) (
+            strongroom_cluster_unprotected_reasons{reason!="critical-finding"} > 0
+            unless on (job, instance) strongroom:cut_off
+            unless (
+              strongroom_cluster_unprotected_reasons{reason=~"no-backup|rpo-missed|drill-overdue"} and on (job) strongroom:outage
+              unless on (job, member_cluster) ALERTS{alertname="StrongroomClusterNotBackedUp", alertstate="firing"}
+            )
+            or ALERTS{alertname="StrongroomClusterNotBackedUp", alertstate="firing"} and on (job) strongroom:no_leader
+          )
         for: 10m
         labels: {severity: critical}
         annotations:
-          summary: "Cluster {{ $labels.member_cluster }} is not protected"
+          # The reasons are no label, because the alert would resolve whenever they change.
+          summary: >-
+            Cluster {{ $labels.member_cluster }} is not protected
+            {{- range $i, $it := printf "max by (reason) (strongroom_cluster_unprotected_reasons{job=%q, member_cluster=%q} unless on (job, instance) strongroom:cut_off) > 0" $labels.job $labels.member_cluster | query | sortByLabel "reason" }}
+            {{- if $i }},{{ else }}:{{ end }} {{ $it.Labels.reason }}{{ end }}
           description: "Run `strongroom cluster show {{ $labels.member_cluster }}` for the reasons and their fixes."
           runbook: docs/operations/alerts.md#strongroomclusternotbackedup
           runbook_url: "{{ or $externalLabels.strongroom_docs_url `file:///usr/share/doc/strongroom/docs` }}/operations/alerts.md#strongroomclusternotbackedup"
 
       - alert: StrongroomDataLoss
-        # Fires for an hour after each loss, so that an open finding does not hide the next one.
+        # Fires for an hour after each loss, so that an open finding does not hide the next one. If the loss happened
+        # during a gap in scraping, the hour starts after the gap.
         expr: |
-          sum by (job, member_cluster) (max by (job, member_cluster, kind) (strongroom_findings_standing{severity="warning", kind=~"source-(mass-deletion|mass-overwrite|part-emptied)"}))
-          > (
-            sum by (job, member_cluster) (max by (job, member_cluster, kind) (strongroom_findings_standing{severity="warning", kind=~"source-(mass-deletion|mass-overwrite|part-emptied)"} offset 1h))
-            or 0 * max by (job, member_cluster) (strongroom_findings_standing)
+          max by (job, member_cluster) (
+            (strongroom_cluster_loss_timestamp_seconds > 0 unless on (job, instance) strongroom:cut_off)
+            and (
+              strongroom_cluster_loss_timestamp_seconds > time() - 3600
+              or strongroom_cluster_loss_timestamp_seconds > on (job, member_cluster) group_left ()
+                max by (job, member_cluster) (last_over_time(strongroom_cluster_loss_timestamp_seconds[1d] offset 1h))
+            )
+            or ALERTS{alertname="StrongroomDataLoss", alertstate="firing"} and on (job) strongroom:no_leader
           )
         labels: {severity: critical}
         annotations:
@@ -37,17 +71,32 @@ groups:
           runbook_url: "{{ or $externalLabels.strongroom_docs_url `file:///usr/share/doc/strongroom/docs` }}/operations/alerts.md#strongroomdataloss"
 
       - alert: StrongroomAgentSilent
-        expr: time() - (max by (job, member_cluster) (strongroom_cluster_agent_seen_timestamp_seconds) > 0) > 3600
+        expr: |
+          time() - (max by (job, member_cluster) (strongroom_cluster_agent_seen_timestamp_seconds) > 0) > 3600
+          unless on (job) strongroom:no_leader
+          or max by (job, member_cluster) (ALERTS{alertname="StrongroomAgentSilent", alertstate="firing"}) and on (job) strongroom:no_leader
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The agent of cluster {{ $labels.member_cluster }} has sent no heartbeat for {{ $value | humanizeDuration }}"
+          summary: "The agent of cluster {{ $labels.member_cluster }} has sent no heartbeat for over an hour"
           description: "The agent is not running or cannot reach any coordinator. Check its log."
           runbook: docs/operations/alerts.md#strongroomagentsilent
           runbook_url: "{{ or $externalLabels.strongroom_docs_url `file:///usr/share/doc/strongroom/docs` }}/operations/alerts.md#strongroomagentsilent"
 
       - alert: StrongroomAgentBackupsFail
-        expr: sum by (job, member_cluster) (increase(strongroom_agent_backup_seconds_count{result="failed"}[1h])) > 3
+        # Ignores the failures during an outage. An agent's job does not identify its fleet, so any fleet's outage counts.
+        expr: |
+          sum by (job, member_cluster) (increase(strongroom_agent_backup_seconds_count{result="failed"}[1h])) > 3
+          unless on (job, member_cluster) (
+            (
+              strongroom_agent_backup_seconds_count and on () (min by (job) (strongroom_outage{phase="active"}) == 1 or strongroom:leader_missing)
+              or increase(strongroom_agent_backup_seconds_count{result="failed"}[3m]) == 0
+                and on () (max_over_time(strongroom:outage[1h]) or max_over_time(strongroom:no_leader[1h]))
+            )
+            unless on (job, member_cluster) ALERTS{alertname="StrongroomAgentBackupsFail", alertstate="firing"}
+          )
+          unless on (member_cluster) min by (member_cluster) (strongroom_cluster_revoked) == 1
+        for: 5m
         labels: {severity: warning}
         annotations:
           summary: "Backups of cluster {{ $labels.member_cluster }} are failing repeatedly"
@@ -57,7 +106,16 @@ groups:
 
       - alert: StrongroomFindingCritical
         # StrongroomClusterNotBackedUp already reports a missed RPO.
-        expr: max by (job, kind, member_cluster, peer) (strongroom_findings_standing{severity="critical", kind!="rpo-missed"}) > 0
+        expr: |
+          max by (job, kind, member_cluster, peer) (
+            strongroom_findings_standing{severity="critical", kind!="rpo-missed"} > 0
+            unless on (job, instance) strongroom:cut_off
+            unless (
+              strongroom_findings_standing{kind=~"backup-failing|catalog-behind"} and on (job) strongroom:outage
+              unless on (job, kind, member_cluster, peer) ALERTS{alertname="StrongroomFindingCritical", alertstate="firing"}
+            )
+            or ALERTS{alertname="StrongroomFindingCritical", alertstate="firing"} and on (job) strongroom:no_leader
+          )
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -67,7 +125,16 @@ groups:
           runbook_url: "{{ or $externalLabels.strongroom_docs_url `file:///usr/share/doc/strongroom/docs` }}/operations/alerts.md#strongroomfindingcritical"
 
       - alert: StrongroomFindingWarning
-        expr: max by (job, kind, member_cluster, peer) (strongroom_findings_standing{severity="warning"}) > 0
+        expr: |
+          max by (job, kind, member_cluster, peer) (
+            strongroom_findings_standing{severity="warning"} > 0
+            unless on (job, instance) strongroom:cut_off
+            unless (
+              strongroom_findings_standing{kind=~"drill-overdue|points-too-old"} and on (job) strongroom:outage
+              unless on (job, kind, member_cluster, peer) ALERTS{alertname="StrongroomFindingWarning", alertstate="firing"}
+            )
+            or ALERTS{alertname="StrongroomFindingWarning", alertstate="firing"} and on (job) strongroom:no_leader
+          )
         for: 1h
         labels: {severity: warning}
         annotations:
@@ -158,6 +225,7 @@ groups:
         expr: |
           time() - max by (job) (strongroom_snapshot_timestamp_seconds) > 2 * 86400
           and max by (job) (strongroom_snapshot_scheduled) == 1
+          or max by (job) (ALERTS{alertname="StrongroomSnapshotTooOld", alertstate="firing"}) and strongroom:no_leader
         for: 1h
         labels: {severity: warning}
         annotations:
@@ -177,6 +245,10 @@ groups:
               or (count by (job) (strongroom_cluster_protected) unless min by (job) (strongroom_cluster_protected) == 0)
             )
             and count by (job) (strongroom_cluster_agent_seen_timestamp_seconds)
+            and count by (job) (strongroom_cluster_loss_timestamp_seconds)
+            and count by (job) (strongroom_cluster_revoked)
+            and count by (job) (strongroom_outage)
+            and count by (job) (strongroom_raft_has_leader)
             and count by (job) (strongroom_raft_is_leader)
             and count by (job) (strongroom_raft_term)
             and count by (job) (strongroom_raft_voters)

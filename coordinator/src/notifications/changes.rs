@@ -12,16 +12,18 @@ use coordinator_core::limits::{
     FINDING_TEXT_BYTES_MAX, RECEIVERS_MAX, VERDICT_REASONS_MAX, VERDICTS_PER_COMMAND_MAX,
 };
 use coordinator_core::{
-    ClearFinding, Command, FindingHandle, FindingScope, LOSS_LEVEL, NOTIFICATIONS_LEVEL,
-    ObservedVerdict, RecordVerdicts, SetReceivers, State,
+    ClearFinding, Cluster, Command, FindingHandle, FindingScope, LOSS_LEVEL, NOTIFICATIONS_LEVEL,
+    ObservedVerdict, PrincipalId, RecordVerdicts, SetReceivers, State,
 };
 use proto::ApiError;
 use proto_types::verdict::Reason;
-use proto_types::verdict::kind::{CRITICAL_FINDING, DATA_LOSS, NO_BACKUP, SOURCE_EMPTIED};
+use proto_types::verdict::kind::{CRITICAL_FINDING, DATA_LOSS, NO_BACKUP, REVOKED, SOURCE_EMPTIED};
 use proto_types::{ClusterId, Code, LogTime, Sha256, count};
 
 use super::Notifier;
+use super::causes::{self, OutageWatch};
 use crate::raft::core_request;
+use crate::state::audit_store::AuditStore;
 
 /// Interval between evaluations of the verdicts.
 const INTERVAL_SECONDS: u64 = 5;
@@ -29,13 +31,16 @@ const INTERVAL_SECONDS: u64 = 5;
 pub(super) const FINDING_REASONS: [&str; 3] = [SOURCE_EMPTIED, DATA_LOSS, CRITICAL_FINDING];
 /// How long a new cluster may wait for its first backup before it is reported as unprotected.
 const FIRST_BACKUP_MS: u64 = 3_600_000;
+/// The number of closed audit log segments in which to search for a revocation.
+const AUDIT_SEGMENTS_MAX: usize = 8;
 /// How long a receiver outlives its section in the leader's config. During a rolling restart, the
 /// leader may still have the previous config.
 pub(super) const REMOVAL_DELAY_MS: u64 = 600_000;
 
 /// Records changes whenever this node is the leader.
 pub(super) async fn record(notifier: Notifier<'_>) {
-    let mut tracker = ChangeTracker::default();
+    let (mut tracker, mut outages) = (ChangeTracker::default(), OutageWatch::default());
+    outages.observe(notifier.env, notifier.raft);
     let last_event = || notifier.raft.local().state.notifications().last();
     let mut seen = last_event();
     loop {
@@ -47,15 +52,20 @@ pub(super) async fn record(notifier: Notifier<'_>) {
             }
         }
         seen = last_event();
+        let is_outage = outages.observe(notifier.env, notifier.raft).is_some();
         if !notifier.raft.status().is_leader {
             tracker = ChangeTracker::default();
-        } else if let Err(error) = round(notifier, &mut tracker).await {
+        } else if let Err(error) = round(notifier, &mut tracker, is_outage).await {
             tracing::debug!(%error, "cannot record notification events; will retry");
         }
     }
 }
 
-async fn round(notifier: Notifier<'_>, tracker: &mut ChangeTracker) -> Result<(), ApiError> {
+async fn round(
+    notifier: Notifier<'_>,
+    tracker: &mut ChangeTracker,
+    is_outage: bool,
+) -> Result<(), ApiError> {
     let (config, raft) = (&notifier.config.notifications, notifier.raft);
     let state = raft.local().state;
     let mut commands = Vec::new();
@@ -63,7 +73,10 @@ async fn round(notifier: Notifier<'_>, tracker: &mut ChangeTracker) -> Result<()
     if is_used && state.fleet().is_some() && state.level() >= NOTIFICATIONS_LEVEL {
         let state = raft.confirm_leadership().await?.1.state;
         let (aged, now) = raft.state_for_ages(&state);
-        let evaluate = move || changed_verdicts(&aged, now);
+        let (audit_store, recorded) = (raft.audit_store.clone(), state.clone());
+        let evaluate = move || {
+            changed_verdicts(&aged, now, is_outage, |id| revoker(&audit_store, &recorded, id))
+        };
         let changed = notifier.env.blocking("evaluate-verdicts", evaluate).await;
         let changed = changed.map_err(|error| ApiError::new(Code::Internal, error.to_string()))?;
         commands.extend(tracker.commands(
@@ -94,28 +107,67 @@ fn outdated_findings(config: &NotificationsConfig, state: &State) -> Vec<Command
     outdated.map(|(key, _)| Command::ClearFinding(ClearFinding { key: key.clone() })).collect()
 }
 
+/// Returns the name of the user who revoked a cluster's agent.
+fn revoker(audit_store: &AuditStore, state: &State, cluster: ClusterId) -> Option<String> {
+    let (since, mut name) = (state.principal(&PrincipalId::Agent(cluster))?.since, None);
+    // A damaged segment must not keep the revocation from being reported.
+    let _ =
+        audit_store.visit_backward(state.audit(), u64::MAX, AUDIT_SEGMENTS_MAX, |(entry, ..)| {
+            let is_revocation = entry.act == "revoke" && entry.subject.cluster == Some(cluster);
+            if is_revocation && !entry.is_refused() && entry.time == since {
+                name = Some(entry.sender.actor.name());
+            }
+            entry.time >= since
+        });
+    name
+}
+
 /// Returns the verdicts that differ from the recorded ones. A cluster without one is presumed to be
 /// protected.
-pub(super) fn changed_verdicts(state: &State, now: LogTime) -> Vec<ObservedVerdict> {
-    let fleet_findings = state.critical_fleet_findings();
+///
+/// They have only a cluster's own reasons. The fleet's findings are events themselves, and new
+/// symptoms wait until `is_outage` has ended.
+pub(super) fn changed_verdicts(
+    state: &State,
+    now: LogTime,
+    is_outage: bool,
+    revoker: impl Fn(ClusterId) -> Option<String>,
+) -> Vec<ObservedVerdict> {
+    let (queue, fleet_findings) = (state.notifications(), state.critical_fleet_findings());
     let truncated =
         |text: &str| text[..text.floor_char_boundary(FINDING_TEXT_BYTES_MAX)].to_owned();
+    let revoked = hash_of([Some(REVOKED), None, None]);
     let mut changed = Vec::new();
     for cluster in state.clusters() {
         // Listing the bucket is too expensive here. If it is unreachable, that is a finding.
-        let mut reasons =
-            state.evaluate_protection(cluster, &fleet_findings, false, now).verdict.reasons;
+        let evaluate = |of_fleet| state.evaluate_protection(cluster, of_fleet, false, now).verdict;
+        let (own, known) = (evaluate(&[]), queue.reasons(&cluster.id));
+        let (is_revoked, mut reasons) = (own.has_any(&[REVOKED]), own.reasons);
         let is_new = reasons.first().is_some_and(|reason| reason.kind == NO_BACKUP)
             && state.backups(&cluster.id).next().is_none()
             && now.millis_since(cluster.registered) < FIRST_BACKUP_MS;
-        let (queue, has_reasons) = (state.notifications(), state.level() >= LOSS_LEVEL);
-        let hashes = reasons.iter().filter(|_| has_reasons).take(VERDICT_REASONS_MAX);
-        let (hashes, known): (Vec<u64>, _) =
-            (hashes.map(hash).collect(), queue.reasons(&cluster.id));
-        if is_new || reasons.is_empty() != queue.is_unprotected(&cluster.id) && hashes == known {
+        let is_protected = reasons.is_empty() && fleet_findings.is_empty();
+        reasons.retain(|it| match is_revoked {
+            true => it.kind == REVOKED,
+            false => !is_outage || causes::symptom(it).is_none() || known.contains(&hash(it)),
+        });
+        if is_new || reasons.is_empty() && !is_protected {
+            if !known.contains(&revoked) {
+                continue;
+            }
+            // The end of a revocation must be recorded, or the next one would be no news.
+            reasons = evaluate(&fleet_findings).reasons;
+        }
+        let hashes = reasons.iter().filter(|_| state.level() >= LOSS_LEVEL);
+        let hashes: Vec<u64> = hashes.take(VERDICT_REASONS_MAX).map(hash).collect();
+        if reasons.is_empty() != queue.is_unprotected(&cluster.id) && hashes == known {
             continue;
         }
         reasons.sort_by_key(|reason| known.contains(&hash(reason)));
+        reasons.iter_mut().for_each(|reason| describe_symptom(state, cluster, reason));
+        if is_revoked && let Some(name) = revoker(cluster.id) {
+            reasons[0].message = format!("{name} revoked the agent, so backups stopped");
+        }
         let worst = reasons.first();
         let messages: Vec<&str> = reasons.iter().map(|reason| reason.message.as_str()).collect();
         changed.push(ObservedVerdict {
@@ -129,11 +181,23 @@ pub(super) fn changed_verdicts(state: &State, now: LogTime) -> Vec<ObservedVerdi
     changed
 }
 
+/// Adds a symptom's kind and finding to its reason, because people get only the verdict.
+fn describe_symptom(state: &State, cluster: &Cluster, reason: &mut Reason) {
+    let Some(kind) = causes::symptom(reason).map(str::to_owned) else { return };
+    let mut findings = state.findings_of(FindingScope::Cluster(cluster.id));
+    let open = findings.find(|(key, _)| key.kind == kind && reason.kind == CRITICAL_FINDING);
+    reason.message = format!("{} ({kind})", open.map_or(&reason.message, |it| &it.1.message));
+}
+
 /// Identifies a reason by its cause. Every leader must compute the same hash.
 fn hash(Reason { kind, source, finding, .. }: &Reason) -> u64 {
+    hash_of([Some(kind), source.as_deref(), finding.as_deref()])
+}
+
+fn hash_of(parts: [Option<&str>; 3]) -> u64 {
     let mut hash = Sha256::new();
-    for part in [Some(kind), source.as_ref(), finding.as_ref()] {
-        hash.update(part.map_or(&[][..], |part| part.as_bytes()));
+    for part in parts {
+        hash.update(part.unwrap_or_default().as_bytes());
         hash.update([0]);
     }
     let digest = hash.finalize();
@@ -176,7 +240,10 @@ impl ChangeTracker {
             let previous =
                 std::mem::replace(&mut self.unconfirmed, changed.iter().map(key).collect());
             changed.retain(|it| {
-                FINDING_REASONS.contains(&it.reason.as_str()) || previous.contains(&key(it))
+                let reason = it.reason.as_str();
+                reason == REVOKED
+                    || FINDING_REASONS.contains(&reason)
+                    || previous.contains(&key(it))
             });
             for verdicts in changed.chunks(VERDICTS_PER_COMMAND_MAX).map(<[_]>::to_vec) {
                 commands.push(Command::RecordVerdicts(RecordVerdicts { verdicts }));

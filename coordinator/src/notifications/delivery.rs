@@ -72,7 +72,7 @@ impl ReceiverDelivery<'_> {
 
         let queue = state.notifications();
         let Some(progress) = queue.progress(&receiver.name) else { return Ok(()) };
-        if !batch::has_news(receiver, queue, progress.delivered) {
+        if !batch::has_news(receiver, &state, progress.delivered) {
             self.schedule.idle();
             self.events_max = usize::MAX;
             self.health = ReceiverHealth::Working;
@@ -85,7 +85,7 @@ impl ReceiverDelivery<'_> {
             return Ok(());
         }
         if progress.sending == progress.delivered {
-            let end = batch::message_end(receiver, queue, progress.delivered);
+            let end = batch::message_end(receiver, &state, progress.delivered);
             self.record(progress.delivered, end).await?;
         }
         let last = queue.last();
@@ -103,9 +103,9 @@ impl ReceiverDelivery<'_> {
         let Some(progress) = queue.progress(&receiver.name).filter(is_sending) else {
             return Ok(());
         };
-        let progress = batch::first_part(receiver, queue, progress, self.events_max);
+        let progress = batch::first_part(receiver, &state, progress, self.events_max);
         let message =
-            NotificationMessage::sending(&notifier.config.fleet, receiver, queue, progress);
+            NotificationMessage::sending(&notifier.config.fleet, receiver, &state, progress);
         // An outdated state would keep its memory for as long as the receiver takes.
         drop(state);
         let (dropped, events) = (message.dropped, message.events.len());

@@ -5,6 +5,7 @@
 //! the previous one stopped. Every receiver has its own loop, and delays no other work.
 
 mod batch;
+pub(crate) mod causes;
 mod changes;
 mod delivery;
 mod json;

@@ -1,12 +1,12 @@
 //! The format for version 2 of PagerDuty's Events API. Each problem is one alert, which is resolved
 //! when the problem ends. Pure.
 
-use coordinator_core::{NotificationEvent, NotificationType};
+use coordinator_core::{FindingKey, NotificationEvent, NotificationType};
 use proto_types::Severity;
 use ring::digest;
 use serde_json::{Value, json};
 
-use super::batch::{NotificationMessage, is_verdict};
+use super::batch::{NotificationMessage, is_bucket_outage, is_notice, is_verdict};
 use super::json::timestamp;
 use super::summary::{ChatMessage, dropped_sentence, latest, sentence};
 
@@ -40,23 +40,9 @@ pub(super) fn render(
     if message.dropped > 0 {
         bodies.push(trigger(&message.id, &dropped_sentence(message), Severity::Warning, fleet));
     }
-    for (event, _) in latest(message) {
-        let is_open = match event.change {
-            NotificationType::FindingOpened | NotificationType::ClusterUnprotected => true,
-            NotificationType::FindingChanged => {
-                event.severity >= min_severity.max(Severity::Warning)
-            }
-            NotificationType::FindingCleared
-            | NotificationType::ClusterProtected
-            | NotificationType::ClusterDeleted => false,
-        };
-        let key = alert_key(message, event);
-        if !is_open {
-            bodies.push(resolve(&key));
-            continue;
-        }
+    let alert = |key: &str, event: &NotificationEvent, severity: Severity| {
         let source = if event.cluster_name.is_empty() { fleet } else { &event.cluster_name };
-        let mut body = trigger(&key, &sentence(event, fleet), event.severity, source);
+        let mut body = trigger(key, &sentence(event, fleet), severity, source);
         let payload = &mut body["payload"];
         payload["timestamp"] = json!(timestamp(event.time));
         payload["class"] = json!(event.key.kind);
@@ -66,17 +52,48 @@ pub(super) fn render(
             "subject": event.key.subject,
             "labels": event.labels,
         });
-        bodies.push(body);
+        body
+    };
+    // A notice stays in PagerDuty's history, and ends the alerts that nobody can act on anymore.
+    for (number, event) in message.events.iter().filter(|(_, event)| is_notice(event)) {
+        let key = message.event_id(*number, event);
+        bodies.extend([alert(&key, event, Severity::Warning), resolve(&key)]);
+        bodies.push(resolve(&alert_key(message, &event.key.scope.to_string())));
+    }
+    bodies.extend(message.muted.iter().map(|key| resolve(&finding_key(message, key))));
+    for (event, _) in latest(message).into_iter().filter(|(event, _)| !is_notice(event)) {
+        let is_open = match event.change {
+            NotificationType::FindingOpened | NotificationType::ClusterUnprotected => true,
+            NotificationType::FindingChanged => {
+                event.severity >= min_severity.max(Severity::Warning)
+            }
+            NotificationType::FindingCleared
+            | NotificationType::ClusterProtected
+            | NotificationType::ClusterDeleted => false,
+        };
+        let own = match is_verdict(event.change) {
+            true => alert_key(message, &event.key.scope.to_string()),
+            false => finding_key(message, &event.key),
+        };
+        // All coordinators share one alert for the bucket, which the last of them resolves.
+        let shared = is_bucket_outage(&event.key).then(|| alert_key(message, "bucket"));
+        if is_open {
+            bodies.push(alert(&shared.unwrap_or(own), event, event.severity));
+        } else {
+            let shared = shared.filter(|_| message.bucket_severity < Some(min_severity));
+            bodies.extend(shared.iter().chain([&own]).map(|key| resolve(key)));
+        }
     }
     bodies
 }
 
-/// Returns the key that all events of one finding, or of one cluster's verdict, share.
-fn alert_key(message: &NotificationMessage, event: &NotificationEvent) -> String {
-    let key = &event.key;
-    let mut name = format!("{} {}", message.fleet_id, key.scope);
-    if !is_verdict(event.change) {
-        name += &format!(" {} {} {}", key.kind, key.loss, key.subject);
-    }
+/// Returns the key that all events of one finding share.
+fn finding_key(message: &NotificationMessage, key: &FindingKey) -> String {
+    alert_key(message, &format!("{} {} {} {}", key.scope, key.kind, key.loss, key.subject))
+}
+
+/// Returns the key of one problem of this fleet.
+fn alert_key(message: &NotificationMessage, problem: &str) -> String {
+    let name = format!("{} {problem}", message.fleet_id);
     hex::encode(digest::digest(&digest::SHA256, name.as_bytes()))
 }

@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use coordinator_core::{FindingScope, NotificationEvent, NotificationType};
 use proto_types::{Severity, count};
 
-use super::batch::{NotificationMessage, is_verdict};
+use super::batch::{NotificationMessage, is_notice, is_verdict};
+use super::causes::SYMPTOMS;
 use super::changes::FINDING_REASONS;
 
 /// The number of clusters that a group lists by name.
@@ -74,9 +75,10 @@ pub(super) fn sentence(event: &NotificationEvent, fleet: &str) -> String {
         NotificationType::FindingCleared => {
             format!("{name}: the finding {} has ended", event.key.kind)
         }
+        NotificationType::ClusterUnprotected if is_notice(event) => format!("{name}: {problem}"),
         NotificationType::ClusterUnprotected => format!("{name} is not protected: {problem}"),
         NotificationType::ClusterProtected => format!("{name} is protected again"),
-        NotificationType::ClusterDeleted => format!("{name} was deleted while it was unprotected"),
+        NotificationType::ClusterDeleted => format!("{name} was deleted with all its backups"),
     }
 }
 
@@ -85,7 +87,11 @@ pub(super) fn sentence(event: &NotificationEvent, fleet: &str) -> String {
 pub(super) fn latest(message: &NotificationMessage) -> Vec<(&NotificationEvent, bool)> {
     let mut latest = BTreeMap::new();
     for (_, event) in &message.events {
-        let finding = (!is_verdict(event.change)).then_some(&event.key);
+        // A notice replaces an earlier verdict, but no later verdict hides it.
+        if is_notice(event) {
+            latest.remove(&(event.key.scope, None));
+        }
+        let finding = (!is_verdict(event.change) || is_notice(event)).then_some(&event.key);
         let entry = latest.entry((event.key.scope, finding)).or_insert((event, false));
         let has_begun = matches!(
             event.change,
@@ -104,6 +110,8 @@ pub(super) fn latest(message: &NotificationMessage) -> Vec<(&NotificationEvent, 
     let is_consequence = |(event, _): &(&NotificationEvent, bool)| {
         event.change == NotificationType::ClusterUnprotected
             && FINDING_REASONS.contains(&event.key.kind.as_str())
+            // No other event reports a symptom.
+            && !SYMPTOMS.iter().any(|kind| event.message.contains(&format!("({kind})")))
     };
     // A cluster's verdict sorts before its findings.
     let scopes = all.chunk_by(|a, b| a.0.key.scope == b.0.key.scope);
@@ -129,12 +137,13 @@ fn title(event: &NotificationEvent, has_begun: bool) -> (bool, String) {
         (NotificationType::FindingCleared, false) => {
             (true, format!("Finding cleared: {kind} ({severity})"))
         }
+        (NotificationType::ClusterDeleted, _) => (false, "Cluster deleted".to_owned()),
+        _ if is_notice(event) => (false, "Cluster revoked".to_owned()),
         (NotificationType::ClusterUnprotected, _) => (false, format!("Not protected: {kind}")),
         (NotificationType::ClusterProtected, true) => {
             (true, "Temporarily unprotected, now protected".to_owned())
         }
         (NotificationType::ClusterProtected, false) => (true, "Now protected".to_owned()),
-        (NotificationType::ClusterDeleted, _) => (true, "Deleted while unprotected".to_owned()),
     }
 }
 
@@ -146,7 +155,11 @@ fn describe(title: &str, mut events: Vec<&NotificationEvent>) -> String {
     if events.len() > NAMES_MAX {
         text.push_str(&format!(" and {} more", events.len() - NAMES_MAX));
     }
-    let described = events.iter().take(if events[0].key.loss == 0 { 1 } else { LOSSES_MAX });
+    let described = events.iter().take(match events[0] {
+        event if is_notice(event) => NAMES_MAX,
+        event if event.key.loss != 0 => LOSSES_MAX,
+        _ => 1,
+    });
     for event in described.filter(|event| !event.message.is_empty()) {
         let whose = if events.len() > 1 { format!("{}: ", name(event)) } else { String::new() };
         let tense = if event.change == NotificationType::FindingCleared { "It was: " } else { "" };

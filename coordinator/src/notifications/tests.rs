@@ -1,18 +1,20 @@
 //! Tests of the notification decisions against the real state machine.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use coordinator_config::Config;
-use coordinator_config::notifications::signing_keys;
+use coordinator_config::notifications::{MessageFormat, signing_keys};
 use coordinator_core::{
     ClearFinding, Command, FindingKey, FindingScope, InitFleet, LOSS_LEVEL, LogContext, Loss,
-    RaiseFinding, RaiseLevel, RecordDelivery, RecoveryPublicKey, RegisterCluster, Request, State,
-    Voters, apply,
+    PrincipalId, RaiseFinding, RaiseLevel, RecordDelivery, RecoveryPublicKey, RegisterCluster,
+    Request, RevokeParty, State, Voters, apply,
 };
-use proto_types::{ClusterId, LogIndex, LogTime, Sequence, Severity, SigningPublicKey};
+use proto_types::{ClusterId, LogIndex, LogTime, NodeId, Sequence, Severity, SigningPublicKey};
 use serde_json::{Value, json};
 
 use super::batch::{self, NotificationMessage};
+use super::causes::SYMPTOMS;
 use super::changes::{ChangeTracker, REMOVAL_DELAY_MS, changed_verdicts};
 use super::schedule::{DeliverySchedule, retry_after_ms};
 use super::webhook::rejection_reason;
@@ -56,13 +58,14 @@ struct TestLeader {
     state: State,
     tracker: ChangeTracker,
     now: u64,
+    is_outage: bool,
 }
 
 impl TestLeader {
     /// Registers clusters without backups. Those with odd numbers are labeled `env=dev`.
     fn new(clusters: u16) -> Self {
         let (state, tracker) = Default::default();
-        let mut leader = Self { config: config(), state, tracker, now: HOUR_MS };
+        let mut leader = Self { config: config(), state, tracker, now: HOUR_MS, is_outage: false };
         leader.run(Command::RaiseLevel(RaiseLevel { to: LOSS_LEVEL }));
         let recovery = RecoveryPublicKey { hpke: [1; 32], signing: [2; 32] };
         let (fleet, name) = (leader.config.fleet.id, "home".to_owned());
@@ -82,7 +85,7 @@ impl TestLeader {
 
     fn run(&mut self, command: Command) {
         let time = LogTime::from_millis(self.now);
-        let request = Request { session: None, time, sender: None, command };
+        let request = Request { time, ..crate::raft::core_request(None, command) };
         let log = LogContext { index: LogIndex::new(1), voters: &Voters::default() };
         let outcome = apply(&mut self.state, &request, &log).outcome;
         assert!(outcome.refusal().is_none(), "{outcome:?}");
@@ -97,7 +100,8 @@ impl TestLeader {
 
     /// Runs one round, and returns the number of its commands.
     fn round(&mut self) -> usize {
-        let changed = changed_verdicts(&self.state, LogTime::from_millis(self.now));
+        let changed =
+            changed_verdicts(&self.state, LogTime::from_millis(self.now), self.is_outage, |_| None);
         let config = &self.config.notifications;
         let commands = self.tracker.commands(config, &self.state, changed, self.now);
         let count = commands.len();
@@ -115,17 +119,17 @@ impl TestLeader {
         };
         let mut messages = Vec::new();
         loop {
-            let (queue, delivered) = (self.state.notifications(), progress(&self.state).delivered);
-            if !batch::has_news(&receiver, queue, delivered) {
+            let (state, delivered) = (&self.state, progress(&self.state).delivered);
+            if !batch::has_news(&receiver, state, delivered) {
                 return messages;
             }
-            let end = batch::message_end(&receiver, queue, delivered);
+            let end = batch::message_end(&receiver, state, delivered);
             self.run(record(delivered, end));
-            let (queue, sending) = (self.state.notifications(), progress(&self.state));
+            let (state, sending) = (&self.state, progress(&self.state));
             messages.push(NotificationMessage::sending(
                 &self.config.fleet,
                 &receiver,
-                queue,
+                state,
                 sending,
             ));
             self.run(record(end, end));
@@ -185,8 +189,8 @@ fn parts_of_a_split_message_have_each_event_once() {
     for expected in [vec![1, 2], vec![3]] {
         let (config, queue) = (&leader.config, leader.state.notifications());
         let receiver = &config.notifications.receivers[0];
-        let part = batch::first_part(receiver, queue, queue.progress("json").unwrap(), 2);
-        let message = NotificationMessage::sending(&config.fleet, receiver, queue, part);
+        let part = batch::first_part(receiver, &leader.state, queue.progress("json").unwrap(), 2);
+        let message = NotificationMessage::sending(&config.fleet, receiver, &leader.state, part);
         assert_eq!(message.events.iter().map(|it| it.0).collect::<Vec<u64>>(), expected);
         ids.push(message.id);
         leader.run(record(part.sending, part.sending));
@@ -208,7 +212,7 @@ fn filters_keep_a_finding_that_falls_below_the_minimum() {
     let mut leader = TestLeader::new(2);
     leader.round();
     let [prod, dev] = [0, 1].map(|number| key(FindingScope::Cluster(cluster(number)), "a"));
-    leader.raise(key(FindingScope::Fleet, "a"), Severity::Critical, "of the fleet");
+    leader.raise(key(FindingScope::Fleet, "a"), Severity::Warning, "of the fleet");
     leader.raise(dev, Severity::Critical, "not selected");
     leader.raise(prod.clone(), Severity::Warning, "too low");
     leader.raise(prod.clone(), Severity::Critical, "worse");
@@ -313,18 +317,111 @@ fn new_reason_of_an_unprotected_cluster_leads_its_event() {
     leader.round();
     leader.now += HOUR_MS;
     assert_eq!([leader.round(), leader.round()], [0, 1]);
-    leader.deliver(2);
+    leader.deliver(1);
     leader.raise(
         key(FindingScope::Cluster(cluster(0)), "backup-failing"),
         Severity::Critical,
         "full",
     );
     assert_eq!([leader.round(), leader.round()], [1, 0]);
-    let message = leader.deliver(2).remove(0);
-    assert!(
-        message.events.iter().map(|it| &it.1.key.kind).eq(["backup-failing", "critical-finding"])
+    let message = leader.deliver(1).remove(0);
+    assert!(message.events.iter().map(|it| &it.1.key.kind).eq(["critical-finding"]));
+    assert_eq!(slack::render(&message)["text"], "c0 is not protected: full (backup-failing)");
+}
+
+/// A leader whose receiver 2 is PagerDuty, with the summaries of the open alerts by key.
+struct PagedLeader(TestLeader, BTreeMap<String, String>);
+
+impl PagedLeader {
+    fn new(clusters: u16) -> Self {
+        let mut leader = TestLeader::new(clusters);
+        leader.config.notifications.receivers[2].format = MessageFormat::PagerDuty;
+        leader.round();
+        leader.now += HOUR_MS;
+        Self(leader, BTreeMap::new())
+    }
+
+    /// Delivers all changes, and returns the summaries of the triggered and of the open alerts.
+    fn page(&mut self) -> [Vec<String>; 2] {
+        self.0.round();
+        self.0.round();
+        let (messages, mut triggered) = (self.0.deliver(2), Vec::new());
+        for body in messages.iter().flat_map(|it| pagerduty::render(it, "k", Severity::Critical)) {
+            let key = body["dedup_key"].as_str().unwrap().to_owned();
+            self.1.remove(&key);
+            if let Some(summary) = body["payload"]["summary"].as_str() {
+                triggered.push(summary.to_owned());
+                self.1.insert(key, summary.to_owned());
+            }
+        }
+        let mut open: Vec<String> = self.1.values().cloned().collect();
+        open.sort();
+        [triggered, open]
+    }
+}
+
+const NO_BACKUP: &str = "c0 is not protected: no backups yet (no-backup)";
+
+#[test]
+fn selective_receiver_gets_one_bucket_alert_without_its_text() {
+    let mut paged = PagedLeader::new(0);
+    let of = |node| key(FindingScope::Node(NodeId::new(node)), "bucket-unreachable");
+    (1..=3).for_each(|node| paged.0.raise(of(node), Severity::Critical, "names another cluster"));
+    let [_, open] = paged.page();
+    assert_eq!(
+        open,
+        ["coordinator 3 of fleet home: the finding bucket-unreachable affects every cluster"]
     );
-    assert_eq!(slack::render(&message)["text"], "c0: full");
+    for (node, left) in [(3, 1), (1, 1), (2, 0)] {
+        paged.0.run(Command::ClearFinding(ClearFinding { key: of(node) }));
+        assert_eq!(paged.page()[1].len(), left, "{node}");
+    }
+}
+
+#[test]
+fn outage_delays_new_symptoms_and_resolves_nothing() {
+    let mut paged = PagedLeader::new(1);
+    assert_eq!(paged.page()[1], [NO_BACKUP]);
+    paged.0.is_outage = true;
+    let of = |kind| key(FindingScope::Cluster(cluster(0)), kind);
+    paged.0.raise(of("backup-failing"), Severity::Critical, "failing");
+    assert_eq!(paged.page(), [vec![], vec![NO_BACKUP]]);
+    paged.0.raise(of("agent-disk-full"), Severity::Critical, "full");
+    assert!(paged.page()[0].contains(&"c0: full".to_owned()));
+    // The verdict is the only report of the symptom, so another finding must not replace it.
+    paged.0.is_outage = false;
+    paged.0.raise(of("other"), Severity::Critical, "other");
+    assert_eq!(paged.page()[0], ["c0 is not protected: failing (backup-failing)", "c0: other"]);
+}
+
+#[test]
+fn revocation_ends_all_alerts_except_for_losses() {
+    let mut paged = PagedLeader::new(1);
+    let of = |kind| key(FindingScope::Cluster(cluster(0)), kind);
+    paged.page();
+    paged.0.raise(of("agent-disk-full"), Severity::Critical, "full");
+    paged.0.run(Command::RaiseFinding(RaiseFinding {
+        key: FindingKey { loss: 2, ..of("source-mass-deletion") },
+        severity: Severity::Warning,
+        message: "lost".to_owned(),
+        remedy: "restore it".to_owned(),
+        held: vec![Sequence::new(1)],
+        loss: Some(Loss { last_good: Sequence::new(1), ..Loss::default() }),
+    }));
+    assert_eq!(paged.page()[1].len(), 3);
+    paged.0.is_outage = true;
+    paged.0.run(Command::RevokeParty(RevokeParty { party: PrincipalId::Agent(cluster(0)) }));
+    assert_eq!(paged.page(), [["c0: the agent is revoked, so backups stopped"], ["c0: lost"]]);
+    paged.0.raise(of("late"), Severity::Critical, "muted");
+    assert_eq!(paged.page(), [vec![], vec!["c0: lost"]]);
+}
+
+#[test]
+fn prometheus_rules_have_the_same_symptoms() {
+    let rules = include_str!("../../../deploy/prometheus/strongroom.rules.yml");
+    let lists = rules.lines().filter(|line| line.contains("and on (job) strongroom:outage"));
+    let kinds: Vec<&str> = lists.flat_map(|line| line.split(['"', '|'])).collect();
+    assert!(SYMPTOMS.iter().all(|kind| kinds.contains(kind)), "{kinds:?}");
 }
 
 #[test]

@@ -6,12 +6,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use coordinator_core::{FindingScope, PrincipalId, State};
+use coordinator_core::{Finding, FindingKey, FindingScope, PrincipalId, State};
 use proto::tls::TlsMaterial;
 use proto_types::verdict::{Verdict, kind};
-use proto_types::{ClusterId, LogTime};
+use proto_types::{ClusterId, LogTime, Severity};
 
 use crate::agents::active::AgentHeartbeatRegistry;
+use crate::notifications::causes::{self, OutageWatch, has_leader};
 use crate::service::ServiceContext;
 use crate::telemetry::{
     self, ClusterGauges, FindingScopeLabel, FindingSeries, SEVERITIES, VerdictGauges,
@@ -50,25 +51,17 @@ pub(crate) async fn refresh_gauges(shared: &ServiceContext, tls: &TlsMaterial) {
 }
 
 async fn refresh_raft(shared: &ServiceContext) {
-    let raft = &shared.raft;
+    let (raft, mut outages) = (&shared.raft, OutageWatch::default());
     loop {
+        telemetry::outage(outages.observe(&shared.env, raft));
         let status = raft.status();
         let figures = raft.leader_stats();
         let leads = status.is_leader && figures.has_majority(raft.leader_timeout()) == Some(true);
         telemetry::raft_times(shared.env.clock.now(), &status, &figures);
         telemetry::raft_status(&status, leads, raft.local().state.level());
         let ready = status.voters.iter().filter(|node| status.is_leader && raft.is_ready(**node));
-        telemetry::voters(has_leader(shared), status.voters.len() as u64, ready.count() as u64);
+        telemetry::voters(has_leader(raft), status.voters.len() as u64, ready.count() as u64);
         tokio::time::sleep(RAFT_REFRESH_INTERVAL).await;
-    }
-}
-
-/// Returns whether this coordinator leads a quorum, or has recently heard from the leader.
-fn has_leader(shared: &ServiceContext) -> bool {
-    let raft = &shared.raft;
-    match raft.status().is_leader {
-        true => raft.leader_stats().has_majority(raft.leader_timeout()) == Some(true),
-        false => raft.has_recent_leader_contact(),
     }
 }
 
@@ -107,7 +100,7 @@ async fn refresh_state(shared: &ServiceContext) {
                 telemetry::cluster(&name, figures.as_ref());
             }
             // The state of a coordinator that is cut off may lack the latest backups and findings.
-            let now = has_leader(&parts).then_some(now);
+            let now = has_leader(&parts.raft).then_some(now);
             for (name, figures) in overview.verdicts(&state, now) {
                 telemetry::verdict(&name, &figures);
             }
@@ -121,9 +114,10 @@ async fn refresh_state(shared: &ServiceContext) {
                 telemetry::open_findings(&which, count);
             }
             for severity in SEVERITIES {
-                let found = state.findings().filter(|(_, finding)| finding.severity == severity);
+                let found = state.findings().filter(|it| alert_severity(&state, *it) == severity);
                 telemetry::findings(severity, found.count() as u64);
             }
+            telemetry::bucket(state.location());
             let saved = state.last_good_snapshot().map(|row| row.ended);
             telemetry::snapshot_time(parts.config.scheduled_snapshots(&state).is_some(), saved);
             overview
@@ -147,6 +141,11 @@ fn last_heartbeat(
     let silent_ms =
         agent_heartbeats.agents_of(id, now_ms).iter().map(|agent| agent.silent_ms).min()?;
     Some(LogTime::from_millis(now.as_millis().saturating_sub(silent_ms)))
+}
+
+/// Returns the severity with which a finding is exported.
+fn alert_severity(state: &State, (key, finding): (&FindingKey, &Finding)) -> Severity {
+    if causes::is_muted(state, key, &finding.held) { Severity::Info } else { finding.severity }
 }
 
 /// Remembers the reported series, so that they can be reset and stop alerting when their subject is
@@ -182,12 +181,17 @@ impl GaugeTracker {
             let id = cluster.id;
             let findings = |severity| {
                 let all = state.findings_of(FindingScope::Cluster(id));
-                all.filter(|(_, finding)| finding.severity == severity).count() as u64
+                all.filter(|it| alert_severity(state, *it) == severity).count() as u64
             };
             let party =
                 state.principal(&PrincipalId::Agent(id)).filter(|party| !party.is_revoked());
             let plan = state.protection_plan(cluster);
+            let is_revoked = coordinator_messages::is_revoked(state, cluster);
+            let losses = state.findings_of(FindingScope::Cluster(id));
+            let losses = losses.filter(|(key, finding)| finding.is_urgent_loss(key));
             let figures = ClusterGauges {
+                is_revoked,
+                last_loss: losses.map(|(_, finding)| finding.last_seen).max(),
                 registered: cluster.registered,
                 last_complete: state.newest_complete_backup(&id).map(|backup| backup.committed),
                 backups: state.backups(&id).count() as u64,
@@ -200,6 +204,7 @@ impl GaugeTracker {
                 drill_passed: state.drills(&id).last_passed().map(|drill| drill.recorded),
                 is_drill_overdue: plan
                     .drill_interval_ms
+                    .filter(|_| !is_revoked)
                     .is_some_and(|interval_ms| state.is_drill_overdue(cluster, interval_ms, now)),
             };
             self.clusters.insert(cluster.name.clone());
@@ -208,9 +213,13 @@ impl GaugeTracker {
         by_cluster
     }
 
-    /// Returns the verdict of each cluster by name, or none if `now` is not set. A reason that has
-    /// ended is returned once with 0, and a deleted cluster once without a verdict.
+    /// Returns the verdict of each cluster by name. A reason that has ended is returned once with 0,
+    /// and a deleted cluster once without a verdict. If `now` is not set, the last reasons stand.
     fn verdicts(&mut self, state: &State, now: Option<LogTime>) -> BTreeMap<String, VerdictGauges> {
+        let Some(now) = now else {
+            let names = self.reasons.keys().chain(state.clusters().map(|cluster| &cluster.name));
+            return names.map(|name| (name.clone(), VerdictGauges::default())).collect();
+        };
         let ended = std::mem::take(&mut self.reasons).into_iter().map(|(name, kinds)| {
             let reasons = kinds.into_iter().map(|kind| (kind, 0)).collect();
             (name, VerdictGauges { is_protected: None, reasons })
@@ -221,10 +230,11 @@ impl GaugeTracker {
             let figures = by_cluster.entry(cluster.name.clone()).or_default();
             let kinds = self.reasons.entry(cluster.name.clone()).or_default();
             // Listing the bucket is too expensive here. If it is unreachable, that is a finding.
-            let evaluate = |now| state.evaluate_protection(cluster, &fleet_findings, false, now);
-            let verdict = now.map(|now| evaluate(now).verdict);
-            let verdict = verdict.filter(|verdict| !verdict.has_any(&[kind::REVOKED]));
-            let Some(Verdict { protected, reasons }) = verdict else { continue };
+            let verdict = state.evaluate_protection(cluster, &fleet_findings, false, now).verdict;
+            if verdict.has_any(&[kind::REVOKED]) {
+                continue;
+            }
+            let Verdict { protected, reasons } = verdict;
             figures.is_protected = Some(protected);
             for reason in reasons {
                 *figures.reasons.entry(reason.kind.clone()).or_default() += 1;
@@ -294,7 +304,8 @@ impl GaugeTracker {
                 kinds.insert(key.kind.clone());
             }
             let kind = kinds.get(&key.kind).map_or(OTHER, String::as_str).to_owned();
-            let which = FindingSeries { whose, kind, severity: finding.severity };
+            let which =
+                FindingSeries { whose, kind, severity: alert_severity(state, (key, finding)) };
             self.standing.insert(which.clone());
             *counts.entry(which).or_default() += 1;
         }
@@ -339,15 +350,16 @@ mod tests {
     }
 
     #[test]
-    fn metrics_withdraw_the_verdict_without_a_leader() {
+    fn metrics_keep_the_reasons_without_a_leader() {
         let (state, mut overview) = (fleet(), GaugeTracker::default());
         let figures = overview.verdicts(&state, Some(state.log_time())).remove("c1").unwrap();
         assert_eq!(figures.is_protected, Some(false));
         assert!(figures.reasons[kind::NO_BACKUP] > 0, "{figures:?}");
         let figures = overview.verdicts(&state, None).remove("c1").unwrap();
-        assert_eq!((figures.is_protected, figures.reasons[kind::NO_BACKUP]), (None, 0));
-        assert_eq!(overview.verdicts(&State::default(), None).len(), 1);
-        assert!(overview.verdicts(&State::default(), None).is_empty());
+        assert!(figures.is_protected.is_none() && figures.reasons.is_empty(), "{figures:?}");
+        let deleted = overview.verdicts(&State::default(), Some(LogTime::ZERO));
+        assert_eq!(deleted["c1"].reasons[kind::NO_BACKUP], 0);
+        assert!(overview.verdicts(&State::default(), Some(LogTime::ZERO)).is_empty());
     }
 
     #[test]

@@ -23,9 +23,17 @@ use tests::skip::{faketime, skip};
 use tests::wait::{WAIT_TIMEOUT, until, until_true};
 use tests::{Agent, Fleet, RawCluster, TestFleetSettings};
 
-/// Panels that are empty on a healthy fleet. A fault below fills each of them.
-const EMPTY_WHEN_HEALTHY: [&str; 3] =
-    ["fleet/Findings", "cluster/Findings", "cluster/Reasons for not being protected"];
+use super::notifications::Receivers;
+
+/// Panels that are empty on a healthy fleet.
+const EMPTY_WHEN_HEALTHY: [&str; 6] = [
+    "fleet/Findings",
+    "fleet/Reasons for not being protected",
+    "fleet/Critical findings by kind",
+    "fleet/Bucket and notification findings",
+    "cluster/Findings",
+    "cluster/Reasons for not being protected",
+];
 const TILES_BY_VERDICT: [&str; 3] =
     ["fleet/Worst backup age", "fleet/Age of last complete backup", "cluster/Last complete backup"];
 /// Values for Grafana's user-selected and built-in variables.
@@ -159,7 +167,7 @@ fn query_problem(
     [plain, labelled]: &[Vec<Series>; 2],
 ) -> Option<&'static str> {
     let all = || plain.iter().chain(labelled);
-    // These tiles have a separate query for the clusters that are not protected.
+    // These tiles have separate queries for the clusters that are not protected, or have no verdict.
     let is_red = TILES_BY_VERDICT.contains(&&*query.place) && query.expression.contains(" == 0");
     if is_red || EMPTY_WHEN_HEALTHY.contains(&query.place.as_str()) {
         return all().next().map(|_| "not empty");
@@ -216,8 +224,11 @@ async fn alerts_and_panels_reflect_live_fleet() {
     if let Err(reason) = prometheus::available().and_then(|()| faketime().map(drop)) {
         return skip("alerts_and_panels_reflect_live_fleet", &reason);
     }
+    let receivers = Receivers::start().await;
+    receivers.respond_with("ops", 200);
+    let extra = format!("[[notify]]\nurl = '{}'\n", receivers.url("ops"));
     let settings =
-        TestFleetSettings { disk_reserve_bytes: 32 * MIB, ..TestFleetSettings::default() };
+        TestFleetSettings { extra, disk_reserve_bytes: 32 * MIB, ..TestFleetSettings::default() };
     let mut fleet = Fleet::prepare(settings);
     let snapshots = fleet.scratch("shelf").join("snapshots");
     let section = format!(
@@ -350,8 +361,18 @@ async fn alerts_and_panels_reflect_live_fleet() {
     watchers.fires("CoordinatorDown", &[("instance", &fleet.node(gone).metrics_address())]).await;
     watchers.fires("NoCoordinatorMayFail", &[]).await;
     watchers.shows(may_fail, &[], 0.0).await;
+    let empty = Agent::enroll(&fleet, "dock", &fleet.scratch("dock"), &[]).await;
+    empty.backup().await;
+    let of_dock = r#"ALERTS{alertstate="firing", alertname="StrongroomClusterNotBackedUp",
+        member_cluster="dock"}"#;
+    eventually(async || watchers.check(of_dock, |found| found.len() == 1).await).await;
     fleet.node_mut(last).pause();
     watchers.fires("NoLeader", &[]).await;
+    let no_verdict = "strongroom_cluster_protected >= 0";
+    eventually(async || watchers.check(no_verdict, <[Series]>::is_empty).await).await;
+    watchers
+        .shows(("fleet/Reasons for not being protected", 0), &[("reason", "backup-empty")], 1.0)
+        .await;
     watchers.shows(may_fail, &[], -1.0).await;
     // The remaining node remembers a leader but no longer has one.
     fleet.node_mut(leader).kill();
@@ -359,9 +380,12 @@ async fn alerts_and_panels_reflect_live_fleet() {
     let state = ("coordinators/Coordinators", 0);
     watchers.shows(state, &[("instance", &fleet.node(last).metrics_address())], 1.0).await;
     watchers.shows(state, &[("instance", &fleet.node(leader).metrics_address())], 0.0).await;
+    watchers.check(of_dock, |found| found.len() == 1).await.expect("the alert has not resolved");
 
     watchers.look_back(RuleRanges::Short);
     fleet.start_and_wait().await;
+    // A revocation ends the alerts for the verdict and for the finding `source-empty`.
+    fleet.admin_cli().json(&["cluster", "revoke", "dock"]).await;
     // Missing metrics would also silence the alerts, so check that they are present.
     watchers.shows(may_fail, &[], 1.0).await;
     watchers.wait_until_no_alerts().await;

@@ -11,7 +11,7 @@ use tests::servers::prometheus::{self, list, rules};
 use tests::skip::skip;
 
 /// Metrics that no panel or rule uses, because they are redundant or only for debugging.
-const NOT_SHOWN: [&str; 20] = [
+const NOT_SHOWN: [&str; 17] = [
     "process_threads",
     "process_virtual_memory_bytes",
     "strongroom_agent_backups_total",
@@ -20,9 +20,6 @@ const NOT_SHOWN: [&str; 20] = [
     "strongroom_audit_segments_total",
     "strongroom_bundles_stored_total",
     "strongroom_newest_point_timestamp_seconds",
-    "strongroom_notification_backlog_events",
-    "strongroom_notification_events_dropped_total",
-    "strongroom_notifications_total",
     "strongroom_raft_last_log_index",
     "strongroom_raft_leader_changes_total",
     "strongroom_raft_proposals_rejected_total",
@@ -66,7 +63,7 @@ fn dashboards_and_rules_match_exported_metrics() {
         referenced_metrics("1 + strongroom_cluster_pionts{}"),
         Err("strongroom_cluster_pionts")
     );
-    let of_rules = rules().into_iter().map(|rule| text(&rule["expr"]).to_owned());
+    let of_rules = prometheus::all_rules().into_iter().map(|rule| text(&rule["expr"]).to_owned());
     let mut left: BTreeSet<_> = metrics().map(|metric| metric.name).collect();
     for expression in queries().into_iter().map(|query| query.expression).chain(of_rules) {
         for name in referenced_metrics(&expression).expect("a metric") {
@@ -202,7 +199,31 @@ fn dashboards_show_the_verdict_and_the_oldest_source() {
         json!({"series": format!("strongroom_cluster_label{{{labels}}}"), "values": values})
     });
     let (all, late) = (".*", "{member_cluster='late'}");
+    // The bucket is unreachable, and the verdict of `unknown` is missing, as without a leader.
+    let others = [
+        ("findings_standing", ", kind='bucket-unreachable', severity='critical', peer='1'", 1),
+        ("findings", "", 1),
+        ("cluster_findings", ", member_cluster='late', severity='critical'", 0),
+        ("cluster_unprotected_reasons", ", member_cluster='late', reason='critical-finding'", 1),
+        ("bucket_used", "", 1),
+        ("bucket_locked_until_timestamp_seconds", "", 124 * 3600),
+        ("cluster_revoked", ", member_cluster='unknown'", 0),
+        ("cluster_label", ", member_cluster='unknown', cluster_label='env=lab'", 1),
+        ("cluster_newest_proved_point_timestamp_seconds", ", member_cluster='unknown'", 95 * 3600),
+    ];
+    let others = others.map(|(name, labels, value)| {
+        let series = format!("strongroom_{name}{{job='strongroom'{labels}}}");
+        json!({"series": series, "values": format!("{value}x1")})
+    });
+    let bucket = "{kind='bucket-unreachable', severity='critical', peer='1'}";
     let cases = [
+        ("cluster/Critical findings", 0, all, "{}", 1),
+        ("cluster/Findings", 0, all, bucket, 1),
+        ("fleet/Reasons for not being protected", 0, all, "{reason='critical-finding'}", 1),
+        ("fleet/Critical findings by kind", 0, all, "{kind='bucket-unreachable'}", 1),
+        ("fleet/Bucket", 0, all, "{}", 1),
+        ("fleet/Object Lock expires in", 0, all, "{}", 24 * 3600),
+        ("fleet/Worst backup age", 2, all, "{}", 5 * 3600),
         ("fleet/Clusters", 0, all, "{}", 3),
         ("fleet/Clusters", 0, "env=prod", "{}", 1),
         ("fleet/Not protected", 0, all, "{}", 2),
@@ -226,7 +247,7 @@ fn dashboards_show_the_verdict_and_the_oldest_source() {
         );
         json!({"expr": expression, "eval_time": "100h", "exp_samples": samples})
     });
-    let series: Vec<_> = series.chain(labels).collect();
+    let series: Vec<_> = series.chain(labels).chain(others).collect();
     let test = json!({"interval": "100h", "input_series": series, "promql_expr_test": cases});
     let file = tempfile::NamedTempFile::new().expect("a file");
     let tests = json!({"evaluation_interval": "100h", "tests": [test]});

@@ -7,3 +7,4 @@ mod dashboards;
 mod dashboards_no_data;
 mod interfaces;
 pub(crate) mod notifications;
+mod paging;

@@ -95,6 +95,11 @@ impl Receivers {
         self.requests(name).iter().map(ReceivedRequest::events).collect()
     }
 
+    /// Returns the body of each request that a receiver got.
+    pub(crate) fn bodies(&self, name: &str) -> Vec<Value> {
+        self.requests(name).iter().map(|it| serde_json::from_str(&it.body).unwrap()).collect()
+    }
+
     /// Waits for the first request that `is` accepts.
     async fn request(&self, name: &str, is: impl Fn(&ReceivedRequest) -> bool) -> ReceivedRequest {
         let find = async || self.requests(name).into_iter().find(&is);

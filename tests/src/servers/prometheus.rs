@@ -29,8 +29,13 @@ pub fn file(name: &str) -> Value {
     serde_saphyr::from_str(&text).expect(name)
 }
 
-/// Returns all rules as shipped.
+/// Returns the alerting rules as shipped.
 pub fn rules() -> Vec<Value> {
+    all_rules().into_iter().filter(|rule| rule["alert"].is_string()).collect()
+}
+
+/// Returns the recording and alerting rules as shipped.
+pub fn all_rules() -> Vec<Value> {
     list(&file(RULES)["groups"]).iter().flat_map(|group| list(&group["rules"])).cloned().collect()
 }
 
@@ -50,8 +55,10 @@ pub enum RuleRanges {
 
 /// Writes the rules with every `for` shortened to one second. Thresholds are unchanged.
 fn write_rules(directory: &Path, ranges: RuleRanges) {
-    let rules = rules().into_iter().map(|mut rule| {
-        rule["for"] = "1s".into();
+    let rules = all_rules().into_iter().map(|mut rule| {
+        if rule["alert"].is_string() {
+            rule["for"] = "1s".into();
+        }
         if ranges == RuleRanges::Short {
             let mut parts = rule["expr"].as_str().expect("an expression").split('[');
             let first = parts.next().unwrap_or_default().to_owned();

@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
-use proto_types::verdict::DELETION_FINDINGS;
 use proto_types::{ClusterId, LogTime, Severity};
 
 use super::context::ApplyContext;
@@ -152,7 +151,7 @@ impl NotificationBaseline {
         let is_restore = context.events.iter().any(|it| matches!(it, Event::Restored { .. }));
         let has_losses = state.level >= LOSS_LEVEL;
         let severity = |key: &FindingKey, finding: &Finding| match has_losses {
-            true if is_urgent_loss(key, finding) => Severity::Critical,
+            true if finding.is_urgent_loss(key) => Severity::Critical,
             _ => finding.severity,
         };
         for item in self.findings.diff(&state.findings) {
@@ -189,13 +188,6 @@ impl NotificationBaseline {
             }
         }
     }
-}
-
-/// Returns whether a finding is only a warning, but its data is missing until someone restores it.
-fn is_urgent_loss(key: &FindingKey, finding: &Finding) -> bool {
-    finding.severity == Severity::Warning
-        && !finding.held.is_empty()
-        && (DELETION_FINDINGS.contains(&key.kind.as_str()) || key.kind == "source-mass-overwrite")
 }
 
 /// Returns whether a finding has changed materially. Older agents report a further loss as one more

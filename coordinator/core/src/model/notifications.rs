@@ -6,9 +6,10 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
+use proto_types::verdict::DELETION_FINDINGS;
 use proto_types::{ClusterId, LogTime, Sequence, Severity};
 
-use crate::model::findings::FindingKey;
+use crate::model::findings::{Finding, FindingKey};
 use crate::model::policy::Labels;
 
 /// The change that a notification event reports.
@@ -42,6 +43,16 @@ pub struct NotificationEvent {
     pub remedy: String,
     /// The backups that the finding holds.
     pub held: Vec<Sequence>,
+}
+
+impl Finding {
+    /// Returns whether it is only a warning, but its data is missing until someone restores it.
+    pub fn is_urgent_loss(&self, key: &FindingKey) -> bool {
+        self.severity == Severity::Warning
+            && !self.held.is_empty()
+            && (DELETION_FINDINGS.contains(&key.kind.as_str())
+                || key.kind == "source-mass-overwrite")
+    }
 }
 
 /// The position of one receiver in the queue.

@@ -50,6 +50,7 @@ use super::state_machine::StateMachine;
 use crate::peers::Peers;
 use crate::peers::heartbeat::PeerHeartbeat;
 use crate::state::applied::AppliedStateView;
+use crate::state::audit_store::AuditStore;
 use crate::state::node_status::RaftStatus;
 use coordinator_config::{Config, RaftConfig};
 
@@ -78,6 +79,8 @@ pub(crate) struct RaftNode {
     /// Whether this node is shutting down. Every write in progress holds a read lock.
     pub(super) stopping: Arc<RwLock<bool>>,
     pub(super) gc_lock: GcLock,
+    /// The audit log that the state machine writes.
+    pub(crate) audit_store: AuditStore,
 }
 
 impl RaftNode {
@@ -93,7 +96,7 @@ impl RaftNode {
     ) -> Result<Self, ApiError> {
         let this = config.node_id;
         let (published, revocations) = (machine.subscribe(), machine.subscribe_to_revocations());
-        let snapshot_time = machine.snapshot_time();
+        let (snapshot_time, audit_store) = (machine.snapshot_time(), machine.audit_store());
         let (skipped_entry_saver, guard) = (machine.skipped_entry_saver(), machine.guard());
         let settings = settings(&config.raft, config.fleet.id)?;
         let elections = ElectionCounter::default();
@@ -127,6 +130,7 @@ impl RaftNode {
             guard,
             stopping: Arc::default(),
             gc_lock: GcLock::default(),
+            audit_store,
         })
     }
 
