@@ -83,7 +83,15 @@ pub(crate) fn check(before: &State, after: &State, events: &[Event]) {
                 assert_eq!(was - mirror.len(), sequences.len());
             }
             StateUpdateKind::ClusterDeleted => mirror.retain(|(of, _), _| *of != id),
-            StateUpdateKind::HoldReleased(..) | StateUpdateKind::TaskRun(..) => unreachable!(),
+            StateUpdateKind::HoldReleased(sequence, hold) => {
+                assert!(
+                    hold.is_releasable
+                        && after.holds_of(&id.unwrap()).all(|it| it != (*sequence, hold))
+                );
+            }
+            StateUpdateKind::TaskRun(task, _, run) => {
+                assert!(after.runs_of_task(*task).any(|it| it == (id.unwrap(), run)));
+            }
             StateUpdateKind::Hold(sequence, hold) => {
                 assert!(after.holds_of(&id.unwrap()).any(|there| there == (*sequence, hold)));
             }
