@@ -99,11 +99,12 @@ pub(crate) fn rows(
     rows
 }
 
-/// Splits a long message into a title and its cause.
+/// Splits a long message into a title and its cause, unless the colon may be in a command, a
+/// quotation or a parenthesis.
 fn split_title(message: &str) -> (&str, Option<&str>) {
     let parts = message
         .split_once(": ")
-        .filter(|it| message.len() > TITLE_BYTES_MAX && !it.0.contains('`'));
+        .filter(|it| message.len() > TITLE_BYTES_MAX && !it.0.contains(['`', '(', '[', '"']));
     parts.map_or((message, None), |(title, cause)| (title, Some(cause)))
 }
 
@@ -306,10 +307,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_long_message_is_split_outside_commands() {
+    fn only_a_long_message_is_split_at_a_plain_colon() {
         let cause = "x".repeat(TITLE_BYTES_MAX);
         assert_eq!(split_title(&format!("no bucket: {cause}")), ("no bucket", Some(&*cause)));
         assert_eq!(split_title("no bucket: refused").1, None);
         assert_eq!(split_title(&format!("run `echo a: b` {cause}")).1, None);
+        assert_eq!(split_title(&format!("8 items were deleted (rule: {cause})")).1, None);
     }
 }
