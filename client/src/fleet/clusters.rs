@@ -475,6 +475,19 @@ impl Client {
             ),
             None => None,
         };
+        if change.act.is_none() {
+            // Someone who sets a label back may expect that to end the pending change.
+            let pending = self.pending_changes(false).await?.acts.into_iter();
+            let is_named = |it: &Option<String>| it.as_deref() == Some(name);
+            let mut pending =
+                pending.filter(|it| is_named(&it.cluster) || is_named(&it.cluster_id));
+            if let Some(act) = pending.find(|it| it.what == "label-cluster").map(|it| it.act) {
+                self.observer().warn(&format!(
+                    "the labels are unchanged, but a change of them is still pending; to stop it, run \
+                     `strongroom pending cancel {act}`"
+                ));
+            }
+        }
         let labels = answer.labels.into_iter().collect();
         Ok(ClusterLabelView { cluster: name.to_owned(), labels, change, diff })
     }

@@ -150,9 +150,11 @@ fn executed_deletion<'a>(state: &'a State, event: &NotificationEvent) -> Option<
 
 fn deletion(cleared: &NotificationEvent, erasure: &Erasure) -> NotificationEvent {
     let Erasure { requested_by, approved_by, .. } = erasure;
+    let mut key = cleared.key.clone();
+    (key.kind, key.subject) = Default::default();
     NotificationEvent {
         change: NotificationType::ClusterDeleted,
-        key: FindingKey { kind: String::new(), subject: String::new(), ..cleared.key.clone() },
+        key,
         severity: Severity::Critical,
         message: format!("{requested_by} requested the deletion, and {approved_by} approved it"),
         ..cleared.clone()

@@ -148,7 +148,10 @@ pub(crate) async fn first_policy_after(old: &Path) {
         (&json!(false), &json!([[5, 5]]))
     );
     assert_eq!(ann.json(&["cluster", "list"]).await[0]["labels"]["env"], "prod");
-    assert_eq!(ann.json(&label).await["withdrawn_act"], lost["act"]);
+    assert_eq!(
+        ann.json(&["cluster", "label", "harbour", "rack=7"]).await["withdrawn_act"],
+        lost["act"]
+    );
     std::fs::write(file, FLEET.replace("last: 2", "last: 3")).expect("written");
     assert_eq!(ann.json(&["policy", "apply", file]).await["counts"], true, "it keeps more");
 }
