@@ -234,7 +234,7 @@ async fn unchanged_labels_leave_a_pending_change_alone() {
     assert!(pending.to_string().contains("label-cluster"), "{pending}");
     let (bot, _) = automation(fleet, &[]).await;
     let same = fleet.run_as_admin(0, &["cluster", "label", OWN, "tier=gold"]).await.success();
-    assert!(same.stderr.contains("still pending"), "{same:?}");
+    assert!(same.stdout.contains("still pending"), "{same:?}");
     let _ = operate(&bot, &["cluster", "label", OWN, LIMIT]).await.success();
     let refused = operate(&bot, &["cluster", "label", OWN, "rack=7"]).await;
     refused.assert_refused("another label", Code::Conflict, &["pending"]);
