@@ -19,10 +19,13 @@ use tokio::process::{Child, ChildStdout, Command};
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Held by each test of the interactive demo, which prefers the same ports in every directory.
-static DEFAULT_PORTS: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+pub(super) static DEFAULT_PORTS: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 /// Reads lines up to and including the first that starts with `end`.
-async fn read_until(lines: &mut Lines<BufReader<ChildStdout>>, end: &str) -> Vec<String> {
+pub(super) async fn read_until(
+    lines: &mut Lines<BufReader<ChildStdout>>,
+    end: &str,
+) -> Vec<String> {
     let mut printed = Vec::new();
     let all = async {
         while let Some(line) = lines.next_line().await.expect("text") {
@@ -45,7 +48,10 @@ fn path_with_kubectl() -> OsString {
     std::env::join_paths(std::env::split_paths(&inherited).chain(tools)).expect("valid paths")
 }
 
-fn start_dev(directory: &Path, flags: &[&str]) -> (Child, Lines<BufReader<ChildStdout>>) {
+pub(super) fn start_dev(
+    directory: &Path,
+    flags: &[&str],
+) -> (Child, Lines<BufReader<ChildStdout>>) {
     let mut command = std::process::Command::new(binary::strongroom());
     clear_inherited_env(&mut command);
     command.env("PATH", path_with_kubectl());
@@ -60,7 +66,7 @@ fn start_dev(directory: &Path, flags: &[&str]) -> (Child, Lines<BufReader<ChildS
     (dev, lines)
 }
 
-async fn stop_dev(mut dev: Child, mut lines: Lines<BufReader<ChildStdout>>) {
+pub(super) async fn stop_dev(mut dev: Child, mut lines: Lines<BufReader<ChildStdout>>) {
     let process = i32::try_from(dev.id().expect("it runs")).expect("an id");
     kill_process(Pid::from_raw(process).expect("not 0"), Signal::INT).expect("an own process");
     read_until(&mut lines, "Stopped").await;
@@ -68,7 +74,7 @@ async fn stop_dev(mut dev: Child, mut lines: Lines<BufReader<ChildStdout>>) {
 }
 
 /// Runs commands in one shell, and returns their output. Panics if one fails.
-async fn run_in_shell(commands: &[&str]) -> String {
+pub(super) async fn run_in_shell(commands: &[&str]) -> String {
     let mut shell = std::process::Command::new("bash");
     clear_inherited_env(&mut shell);
     shell.env("PATH", path_with_kubectl());
@@ -79,7 +85,7 @@ async fn run_in_shell(commands: &[&str]) -> String {
 }
 
 /// Returns the suggested commands. The first two set up the shell.
-fn suggested_commands(printed: &[String]) -> Vec<&str> {
+pub(super) fn suggested_commands(printed: &[String]) -> Vec<&str> {
     let begin = printed.iter().position(|line| line.starts_with("Try it")).expect("things to try");
     printed[begin + 1..].iter().filter_map(|line| line.strip_prefix("  ")).collect()
 }

@@ -3,6 +3,7 @@
 mod dev;
 mod hints;
 mod lists;
+mod manual_output;
 mod report;
 mod shells;
 pub(crate) mod status;
