@@ -3,7 +3,7 @@
 # See docs/operations/alerts.md. After editing, run: amtool check-config alertmanager.yml
 route:
   receiver: slack-warning
-  group_by: [alertname, job]
+  group_by: [alertname, job, kind]
   repeat_interval: 12h
   routes:
     - matchers: ['severity="critical"']

@@ -234,6 +234,9 @@ impl From<Status> for ApiError {
             }
             _ => Code::Internal,
         };
+        if code == Code::UnsupportedVersion && status.message().is_empty() {
+            return Self::new(code, "the server's version does not support this; upgrade it");
+        }
         Self::new(code, message_with_causes(&status)).caused_by(&status)
     }
 }

@@ -84,6 +84,8 @@ pub async fn user(token: &EnrollToken, directory: &Path, env: &Env) -> Result<Us
     let Principal::User { name, role } = verified.principal else {
         return Err(untrusted_response("a certificate for a different identity"));
     };
+    // The enrollment is complete, and our own client does not need this.
+    let _ = trust_previous_root(token, directory, env).await;
     Ok(UserEnrollment {
         name,
         role: role.as_str().to_owned(),
@@ -91,6 +93,27 @@ pub async fn user(token: &EnrollToken, directory: &Path, env: &Env) -> Result<Us
         operator_dir: directory.to_owned(),
         again,
     })
+}
+
+/// Adds the previous root to a new user's files during a CA rotation, if the coordinators present a
+/// chain that leads OpenSSL only to that root. It is removed when the rotation ends.
+async fn trust_previous_root(token: &EnrollToken, directory: &Path, env: &Env) -> Result<()> {
+    let files = crate::Config::load(directory)?.tls;
+    let tls = files.load()?;
+    if tls.certificate_metadata().authority == 0 {
+        return Ok(());
+    }
+    let (addresses, retries) = (token.coordinators.clone(), RetryPolicy::default());
+    let client =
+        FleetClient::of_fleet(env.clone(), addresses, &tls.client(), token.fleet, retries)?;
+    let previous =
+        proto::renewal::fetch_authorities(&client).await?.and_then(|mut it| it.former.pop());
+    if let Some(previous) = previous.filter(|it| {
+        !it.ended && !it.link.is_empty() && proto::authority::needs_bridge(&it.certificate)
+    }) {
+        files.replace_ca(&[tls.trusted(), vec![previous.certificate]].concat())?;
+    }
+    Ok(())
 }
 
 /// Rejects a directory that belongs to another fleet. Compares fleet IDs, because the root CA may

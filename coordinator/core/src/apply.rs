@@ -108,7 +108,7 @@ fn execute(
         Command::CreateEnrollToken(command) => enrollment::create(state, context, sender, command),
         Command::RedeemEnrollToken(command) => enrollment::redeem(state, context, command),
         Command::RevokeEnrollToken(command) => enrollment::revoke_token(state, command),
-        Command::RecordCertificate(command) => enrollment::renew(state, context, command),
+        Command::RecordCertificate(command) => enrollment::renew(state, context, sender, command),
         Command::RevokeParty(command) => enrollment::revoke(state, context, sender, command),
         Command::SsoLogin(command) => sso::login(state, context, command),
         Command::ResetSsoUser(command) => sso::reset(state, context, sender, command),

@@ -13,8 +13,10 @@ use proto_types::{ClusterId, Code, LogTime};
 use super::Caller;
 use super::grant_findings::grant_matcher;
 
+const FIXED_HOLD_DAYS_MAX: u64 = 92;
+
 /// The methods that the role may call. Each must apply the caller's cluster limit.
-const METHODS: [&str; 20] = [
+const METHODS: [&str; 22] = [
     "GetStatus",
     "ListClusters",
     "ListClusterStatuses",
@@ -22,6 +24,8 @@ const METHODS: [&str; 20] = [
     "ListPoints",
     "ListWaitingActs",
     "GetPolicies",
+    "JudgePoints",
+    "ListClusterHistories",
     "Watch",
     "CreateEnrolToken",
     "LabelCluster",
@@ -62,28 +66,28 @@ fn require_within_limit(state: &State, user: &str, labels: &Labels) -> Result<()
     }
 }
 
-/// Checks a token for a new cluster. `state` must include the clusters that the user cannot see.
+/// Checks a token for a new cluster. `apply` checks that its name is new.
 pub(crate) fn check_token(
     state: &State,
     user: &str,
     request: &v1::CreateEnrolTokenRequest,
-    now: LogTime,
 ) -> Result<(), ApiError> {
-    require_within_limit(state, user, &request.labels.clone().into_iter().collect())?;
-    let name = &request.cluster;
     // Commands accept a name or an ID, so such a name could make another cluster's ID ambiguous.
-    if name.parse::<ClusterId>().is_ok() {
+    if request.cluster.parse::<ClusterId>().is_ok() {
         return Err(denied(user, "use a cluster name of 32 hexadecimal digits"));
     }
-    // A new token would replace the one that reserves the name.
-    if state.is_name_claimed(name, Some(user), now) {
-        let message = format!(
-            "the cluster name {name:?} is in use or reserved, and the automation role enrolls only \
-             new names; choose another name, or ask an admin"
-        );
-        return Err(ApiError::new(Code::AlreadyExists, message));
+    require_within_limit(state, user, &request.labels.clone().into_iter().collect())
+}
+
+/// Checks the end of a hold that nobody can release, and that therefore outlasts a revocation.
+pub(crate) fn check_fixed_hold(until_ms: u64, now: LogTime) -> Result<(), ApiError> {
+    if until_ms <= now.as_millis() + FIXED_HOLD_DAYS_MAX * 86_400_000 {
+        return Ok(());
     }
-    Ok(())
+    let message = format!(
+        "the automation role may not place a hold for more than {FIXED_HOLD_DAYS_MAX} days, unless it is releasable"
+    );
+    Err(ApiError::new(Code::PermissionDenied, message))
 }
 
 /// Checks that `user` may replace a cluster's labels with `labels`.

@@ -233,7 +233,7 @@ impl ServiceContext {
             let mut request = core_request(Some(session), command);
 
             if self.raft.local().state.level() >= AUTOMATION_LEVEL {
-                request.digest = request::cluster_limit::request_digest();
+                request.digest = request::user_call::digest();
             }
             return self.propose_checked(request).await;
         }

@@ -16,6 +16,7 @@ use super::request::adapter::grpc_service;
 use super::request::pagination::{Page, PageSortKey, Paginator};
 use super::request::selection::{self, ClusterFilter};
 use super::request::{cluster_limit, convert};
+use crate::auth::automation;
 use crate::auth::sso_allowlist::AdminAction;
 use crate::errors::refusal_error;
 
@@ -116,10 +117,19 @@ impl ServiceContext {
             }
         };
         let newest = cluster.head.sequence;
-        let sequence = if message.sequence == 0 { newest } else { Sequence::new(message.sequence) };
+        let mut sequence =
+            if message.sequence == 0 { newest } else { Sequence::new(message.sequence) };
         let command = command(HoldBackup { cluster: cluster.id, sequence, until });
         match self.write(message.write_id.as_ref(), command).await? {
             Outcome::BackupHeld { until } => {
+                // The first attempt of a retried write may have found an older backup to be the newest.
+                if message.sequence == 0 {
+                    let state = self.view(false).await?.state;
+                    let holds = state
+                        .holds_of(&cluster.id)
+                        .filter(|(at, it)| *at <= newest && it.until == until);
+                    sequence = holds.last().map_or(sequence, |(at, _)| at);
+                }
                 Ok(v1::HoldPointResponse { sequence: sequence.get(), until_ms: until.as_millis() })
             }
             outcome => Err(super::unexpected(&outcome)),
@@ -251,6 +261,12 @@ impl PendingChangeService {
         let own = caller.restricted_to();
         if own.is_none() {
             caller.require_user("hold a backup", Role::Operator)?;
+        }
+        if caller.is_automation() {
+            automation::check_fixed_hold(
+                request.get_ref().until_ms,
+                self.0.raft.log_time_now().await,
+            )?;
         }
         self.0.hold_point(request.into_inner(), own, Command::HoldBackup).await
     }

@@ -2,7 +2,7 @@
 
 Usage: controller.py INVENTORY USER_DIR TOKEN_DIR
 
-It writes a token for each new cluster to TOKEN_DIR, reports when a cluster is protected, takes and holds a backup
+It writes NAME.token for each new cluster to TOKEN_DIR, reports when a cluster is protected, takes and holds a backup
 while a cluster is marked as upgrading, and revokes the clusters that are no longer listed. See docs/grpc.md.
 """
 import base64
@@ -24,11 +24,14 @@ from cryptography.hazmat.primitives import hashes, serialization
 FILES = {"Acts": "acts", "Enrolment": "enrolment", "Fleet": "fleet", "Policies": "policy", "Tasks": "tasks", "Updates": "updates"}
 SCHEMA = {service: grpc.protos_and_services(f"strongroom/v1/{name}.proto") for service, name in FILES.items()}
 # After any other error, the controller moves to the next coordinator. All of its writes are safe to repeat.
-REFUSALS = {"ALREADY_EXISTS", "FAILED_PRECONDITION", "INVALID_ARGUMENT", "NOT_FOUND", "PERMISSION_DENIED"}
+REFUSALS = {"ALREADY_EXISTS", "FAILED_PRECONDITION", "INVALID_ARGUMENT", "NOT_FOUND", "PERMISSION_DENIED", "RESOURCE_EXHAUSTED"}
+OPEN_RUN_STATES = SCHEMA["Tasks"][0].TASK_RUN_STATE_PENDING, SCHEMA["Tasks"][0].TASK_RUN_STATE_RUNNING
 TOKEN_SECONDS, HOLD_SECONDS, RETRY_SECONDS = 24 * 3600, 14 * 24 * 3600, 60
+FINDING_SECONDS = 5  # An agent reports a loss just after the backup that shows it.
 inventory_path, user_dir, token_dir = map(pathlib.Path, sys.argv[1:])
 reported: dict[tuple[str, str], str] = {}
-backups: dict[str, tuple[int, float]] = {}  # The last task for each upgrade, and when to start another.
+tasks: dict[str, int] = {}  # The open task of each cluster that is about to be upgraded.
+results: dict[str, tuple[Any, float]] = {}  # The run of its last task, and when that ended.
 
 
 def report(subject: str, text: str, topic: str = "") -> None:
@@ -65,9 +68,9 @@ def call(name: str, message: str = "", **fields: Any) -> Any:
 
 
 def rows(name: str, field: str) -> Iterator[Any]:
-    token = None
+    token, selector = None, [{"key": key, "values": [value]} for key, value in inventory["selector"].items()]
     while token != "":
-        page = call(name, page_size=1000, page_token=token)
+        page = call(name, selector=selector, page_size=1000, page_token=token)
         yield from getattr(page, field)
         token = page.next_page_token
 
@@ -109,9 +112,9 @@ def token_hash(secret: bytes) -> bytes:
 
 
 def enroll(name: str, labels: dict[str, str]) -> None:
-    """Writes a token for the cluster's agent, unless a recent one exists."""
-    path = token_dir / name
-    if path.exists() and time.time() - path.stat().st_mtime < TOKEN_SECONDS / 2:
+    """Writes a token for the cluster's agent, unless a valid one exists."""
+    path = token_dir / f"{name}.token"
+    if path.exists() and time.time() - path.stat().st_mtime < TOKEN_SECONDS:
         return
     if call("Fleet.GetStatus", brief=True).recovery_key_fingerprint.hex() != inventory["recovery_key_fingerprint"]:
         return report(name, "not enrolled, because the fleet's recovery key differs from the inventory's")
@@ -129,16 +132,34 @@ def enroll(name: str, labels: dict[str, str]) -> None:
 def withdraw(path: pathlib.Path) -> None:
     """Revokes and deletes a token that is no longer needed."""
     token = base64.urlsafe_b64decode(path.read_text().strip().removeprefix("strongroom-enroll-") + "==")
-    with reporting_refusals(path.name):
+    with reporting_refusals(path.stem):
         call("Enrolment.Revoke", token_hash=token_hash(token[82:114])[:8])
     path.unlink()
 
 
+def prepare_upgrade(name: str) -> None:
+    """Starts a backup, or holds the one that has ended. An unusable backup is repeated after a while."""
+    run, ended = results.get(name, (None, 0.0))
+    if time.time() > ended + RETRY_SECONDS:
+        tasks[name] = call("Tasks.CreateTask", kind="TASK_KIND_BACKUP", clusters=[name], ttl_ms=60_000).id
+    elif run is not None and time.time() > ended + FINDING_SECONDS:
+        # A run also succeeds if a source has lost all its data. The verdict says so.
+        problems = [reason.message for reason in call("Fleet.ListClusterStatuses", cluster=name).clusters[0].verdict.reasons]
+        if run.state != SCHEMA["Tasks"][0].TASK_RUN_STATE_SUCCEEDED:
+            problems.insert(0, f"the backup did not succeed ({run.error or 'it expired or was canceled'})")
+        if problems:
+            report(name, f"do not upgrade yet: {problems[0]}")
+        else:
+            call("Acts.CreateReleasableHold", "HoldPoint", cluster_name=name, sequence=run.sequence, until_ms=int(time.time() + HOLD_SECONDS) * 1000)
+        results[name] = None, ended
+
+
 def reconcile_cluster(name: str, cluster: Any, held: list[int]) -> None:
     wanted = inventory["clusters"].get(name)
-    is_upgrading = wanted is not None and wanted.get("upgrading", False)
+    is_upgrading = wanted is not None and wanted["upgrading"]
     if not is_upgrading:
-        backups.pop(name, None)
+        tasks.pop(name, None)
+        results.pop(name, None)
         for sequence in held:
             call("Acts.ReleaseHold", cluster_name=name, sequence=sequence)
             report(name, f"released {name}@{sequence}")
@@ -151,9 +172,10 @@ def reconcile_cluster(name: str, cluster: Any, held: list[int]) -> None:
     elif cluster.revoked:
         report(name, "this name was retired, and only an admin can enroll it again")
     else:
-        if is_upgrading and not held and time.time() > backups.get(name, (0, 0))[1]:
-            task = call("Tasks.CreateTask", kind="TASK_KIND_BACKUP", clusters=[name], ttl_ms=60_000)
-            backups[name] = task.id, float("inf")
+        if is_upgrading and held:
+            report(name, f"ready to upgrade; holding {name}@{held[-1]}")
+        elif is_upgrading and name not in tasks:
+            prepare_upgrade(name)
         if dict(cluster.labels) != wanted["labels"]:
             call("Policies.LabelCluster", cluster_name=name, set=wanted["labels"], remove=cluster.labels.keys() - wanted["labels"].keys())
 
@@ -161,8 +183,9 @@ def reconcile_cluster(name: str, cluster: Any, held: list[int]) -> None:
 def reconcile() -> None:
     clusters = {cluster.name: cluster for cluster in rows("Fleet.ListClusters", "clusters")}
     holds = [hold for hold in rows("Acts.ListHolds", "holds") if hold.releasable and hold.by == user]
-    for path in token_dir.glob("[!.]*"):
-        if path.name in clusters or path.name not in inventory["clusters"]:
+    for path in token_dir.glob("*.token"):
+        is_unneeded = path.stem in clusters or path.stem not in inventory["clusters"]
+        if is_unneeded and path.read_bytes().startswith(b"strongroom-enroll-"):
             withdraw(path)
     for name in sorted(clusters.keys() | inventory["clusters"].keys()):
         with reporting_refusals(name):
@@ -174,23 +197,20 @@ def handle(update: Any) -> None:
     if update.HasField("verdict") and name in inventory["clusters"]:
         reasons = update.verdict.reasons
         report(name, "protected" if update.verdict.protected else f"not protected: {reasons[0].message}", "verdict")
-    elif update.HasField("task_run") and backups.get(name, (0, 0))[0] == update.task_run.task:
-        state = SCHEMA["Tasks"][0].TaskRunState.Name(run.state).removeprefix("TASK_RUN_STATE_")
-        if state not in ("PENDING", "RUNNING"):
-            backups[name] = update.task_run.task, time.time() + RETRY_SECONDS
-        if state == "SUCCEEDED":
-            until_ms = int(time.time() + HOLD_SECONDS) * 1000
-            call("Acts.CreateReleasableHold", "HoldPoint", cluster_name=name, sequence=run.sequence, until_ms=until_ms)
-            report(name, f"ready to upgrade; holding {name}@{run.sequence}")
-        elif state not in ("PENDING", "RUNNING"):
-            report(name, f"do not upgrade yet; the backup ended as {state} {run.error}")
+    elif tasks.get(name) == update.task_run.task and run.state not in OPEN_RUN_STATES:
+        del tasks[name]
+        results[name] = run, time.time()
 
 
 def read_inventory() -> dict[str, Any]:
     """Fails for a truncated file, which must not look like a fleet with fewer clusters."""
     read = json.loads(inventory_path.read_bytes())
-    if not all(isinstance(cluster["labels"], dict) for cluster in read["clusters"].values()):
-        raise ValueError("labels must be an object")
+    if not read["selector"]:
+        raise ValueError("the selector needs a label, or the controller would retire the clusters of others")
+    for cluster in read["clusters"].values():
+        cluster["labels"] = read["selector"] | cluster.get("labels", {})
+        if not isinstance(cluster.setdefault("upgrading", False), bool) or not all(isinstance(it, str) for it in cluster["labels"].values()):
+            raise ValueError("upgrading must be true or false, and labels must be strings")
     return read
 
 
@@ -206,8 +226,7 @@ for address in itertools.cycle(inventory["coordinators"]):
             # The deadline ends each watch, so that a coordinator that hangs is replaced too.
             for response in call("Updates.Watch", after=after, verdicts=True):
                 for update in response.updates:
-                    with reporting_refusals(update.cluster_name):
-                        handle(update)
+                    handle(update)
                 after = response.read
                 if time.time() - reconciled < 2:
                     continue
@@ -222,7 +241,7 @@ for address in itertools.cycle(inventory["coordinators"]):
         except grpc.RpcError as error:
             if error.code() == grpc.StatusCode.OUT_OF_RANGE:
                 after = None  # The results of the open tasks may have been missed.
-                backups.clear()
+                tasks.clear()
             elif error.code() != grpc.StatusCode.DEADLINE_EXCEEDED:
                 print(address, error.details(), file=sys.stderr)
                 time.sleep(1)

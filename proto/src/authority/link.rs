@@ -32,18 +32,14 @@ impl RootCa {
         self.cross_sign((&successor.certificate, &successor.key), 1, now, random)
     }
 
-    /// Adds a cross-signed copy of the next intermediate to its chain, if this root allows no link
-    /// below it. That is true of the roots of releases up to 0.4.0, and standard libraries enforce it.
+    /// Adds a cross-signed copy of the next intermediate to its chain, if this root [needs one](needs_bridge).
     pub fn bridge(
         &self,
         next: IntermediateCa,
         now: LogTime,
         random: &dyn Random,
     ) -> Result<IntermediateCa, ApiError> {
-        let root = parse(&self.certificate)?;
-        let limit =
-            root.basic_constraints().ok().flatten().and_then(|it| it.value.path_len_constraint);
-        if limit != Some(1) || next.root == self.certificate {
+        if !needs_bridge(&self.certificate) || next.root == self.certificate {
             return Ok(next);
         }
         let bridge = self.cross_sign((&next.certificate, &next.key), 0, now, random)?;
@@ -103,6 +99,14 @@ impl IntermediateCa {
     }
 }
 
+/// Returns whether a root (DER) has no room for a link below it, like those of releases up to 0.4.0.
+/// Standard TLS libraries enforce that limit.
+pub fn needs_bridge(root: &[u8]) -> bool {
+    let limit =
+        |root: X509Certificate<'_>| root.basic_constraints().ok()??.value.path_len_constraint;
+    parse(root).ok().and_then(limit) == Some(1)
+}
+
 /// Orders a server's chain for clients that follow the first possible issuer, as OpenSSL does.
 ///
 /// While two roots are `trusted` (newest first), a client may know only the older one, so a
@@ -140,7 +144,12 @@ pub(crate) fn is_link(former: &[u8], link: &[u8], next: &[u8]) -> bool {
 /// Appends the number to a CA's name. The first CA has none, for compatibility with names from
 /// before CA rotation existed.
 pub(super) fn numbered(name: String, number: u32) -> String {
-    if number == 0 { name } else { format!("{name}{NUMBER}{number}") }
+    // A common name has at most 64 characters.
+    if number == 0 {
+        name
+    } else {
+        format!("{}{NUMBER}{number}", name.trim_start_matches("strongroom "))
+    }
 }
 
 fn common_name<'a>(name: &'a X509Name<'_>) -> &'a str {

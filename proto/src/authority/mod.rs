@@ -24,6 +24,7 @@ use link::{number_in, numbered};
 
 mod link;
 
+pub use link::needs_bridge;
 pub(crate) use link::{is_link, presented_order};
 
 /// Prefix of the generation number in a certificate's subject.

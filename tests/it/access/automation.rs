@@ -86,6 +86,7 @@ async fn automation_manages_only_new_names_within_its_selector() {
         (&["cluster", "label", OTHER, LIMIT], Code::ClusterNotFound),
         (&["cluster", "revoke", OTHER], Code::ClusterNotFound),
         (&["cluster", "delete", OWN], Code::PermissionDenied),
+        (&["backup", "hold", "harbour@1", "--until", "100d"], Code::PermissionDenied),
         (&["user", "add", "friend", "--role", "automation"], Code::PermissionDenied),
         (&["user", "revoke", "alice"], Code::PermissionDenied),
     ] {
@@ -109,6 +110,8 @@ async fn automation_manages_only_new_names_within_its_selector() {
     for command in [
         &["status"][..],
         &["cluster", "list"],
+        &["cluster", "show", OWN],
+        &["backup", "hold", &backup, "--until", "90d"],
         &["backup", "list"],
         &["backup", "now", "--cluster", OWN],
         &["cluster", "label", OWN, "rack=7"],
@@ -122,6 +125,14 @@ async fn automation_manages_only_new_names_within_its_selector() {
         assert!(!output.stdout.contains(OTHER), "{command:?}: {output:?}");
     }
 
+    // Repeating a revocation does not undo an admin's decision.
+    let again = cluster_token(fleet, &["pier", "--again"]).await;
+    let _ = operate(&bot, &["cluster", "revoke", "pier"]).await.success();
+    let _ = pier.enroll(&again, &[]).await.success();
+    let _ = operate(&bot, &["backup", "hold", &backup, "--until", "9d", "--releasable"])
+        .await
+        .success();
+
     // Its tokens end with the selector that they needed.
     let late = token("late").await;
     fleet.json(0, &["user", "limit", "bot", "-l", "env=edge"]).await;
@@ -130,6 +141,12 @@ async fn automation_manages_only_new_names_within_its_selector() {
     let entries = fleet.json(0, &["audit", "list", "--actor", "bot"]).await.to_string();
     assert!(entries.contains("release-hold") && entries.contains("automation"), "{entries}");
     fleet.json(0, &["audit", "verify"]).await;
+
+    fleet.json(0, &["user", "revoke", "bot"]).await;
+    let left = fleet.json(0, &["backup", "release", &backup]).await;
+    assert!(left.as_array().unwrap().len() == 1 && left[0]["releasable"].is_null(), "{left}");
+    let renamed = fleet.run_as_admin(0, &["user", "add", "bot", "--role", "viewer"]).await;
+    renamed.assert_refused("another role", Code::Conflict, &[]);
 }
 
 const POLICIES: &str = "policies:
@@ -138,17 +155,34 @@ const POLICIES: &str = "policies:
   - {name: schedule, clusters: {schedule: y}, schedule: '0 * * * *'}
   - {name: rpo, clusters: {rpo: y}, rpo: 2h}
   - {name: loose-rpo, clusters: {loose-rpo: y}, rpo: 9h}
+  - {name: slow, clusters: {slow: y}, rpo: 60d}
   - {name: drill, clusters: {drill: y}, drill: weekly}
 ";
-const KEYS: [&str; 10] =
-    ["own", "keep", "schedule", "rpo", "loose-rpo", "drill", "team", "region", "grant", "rack"];
+const KEYS: [&str; 11] = [
+    "own",
+    "keep",
+    "schedule",
+    "rpo",
+    "loose-rpo",
+    "slow",
+    "drill",
+    "team",
+    "region",
+    "grant",
+    "rack",
+];
 
 /// Returns whether automation may replace the labels `old` with `new`, under [`POLICIES`].
 fn is_allowed(old: &BTreeSet<&str>, new: &BTreeSet<&str>) -> bool {
     let loses = |key| old.contains(key) && !new.contains(key);
     let is_visible = |labels: &BTreeSet<&str>| labels.contains("team") && labels.contains("region");
-    !(["own", "keep", "schedule", "rpo", "drill"].into_iter().any(loses)
-        || (loses("loose-rpo") && !new.contains("rpo"))
+    // Without an RPO, a cluster needs a backup every 24 hours.
+    let rpo_hours = |labels: &BTreeSet<&str>| {
+        let all = [("rpo", 2), ("loose-rpo", 9), ("slow", 1440)];
+        all.into_iter().find(|(key, _)| labels.contains(key)).map_or(24, |(_, hours)| hours)
+    };
+    !(["own", "keep", "schedule", "drill"].into_iter().any(loses)
+        || rpo_hours(new) > rpo_hours(old)
         || (is_visible(new) && !is_visible(old))
         || (new.contains("grant") && !old.contains("grant")))
 }
@@ -261,7 +295,7 @@ async fn write_id_serves_only_retries_of_the_same_request() {
             .hold_point(request)
             .await
             .answer()
-            .map(drop)
+            .map(|it| assert_eq!(it.sequence, 1))
     };
     // Each map has its own order, as in a Go client.
     let label = async |sequence| {
@@ -279,6 +313,7 @@ async fn write_id_serves_only_retries_of_the_same_request() {
     for _ in 0..3 {
         hold(&admin, OWN).await.unwrap();
         label(2).await.unwrap();
+        let _ = limited.agents[0].backup().await.success();
     }
     for reused in [hold(&admin, OTHER).await, hold(&limited.principal(), OWN).await, label(1).await]
     {

@@ -53,7 +53,7 @@ async fn grpc_controller_manages_clusters_through_failover_renewal_and_rotation(
     let addresses: Vec<String> = fleet.hosts.iter().map(|host| host.address().to_owned()).collect();
     let list = |clusters: Value| {
         let (id, key) = (&status["fleet_id"], &status["recovery_key_fingerprint"]);
-        let all = json!({"fleet_id": id, "recovery_key_fingerprint": key, "coordinators": addresses, "clusters": clusters});
+        let all = json!({"fleet_id": id, "recovery_key_fingerprint": key, "coordinators": addresses, "selector": {"fleet": "edge"}, "clusters": clusters});
         std::fs::write(&inventory, all.to_string()).unwrap();
     };
     let printed = async |line: &str| {
@@ -85,7 +85,10 @@ async fn grpc_controller_manages_clusters_through_failover_renewal_and_rotation(
         printed(&format!("{name}: waiting for an agent")).await;
         let mut agent = EnrolledAgent::in_directory(fleet, name);
         let _ = agent
-            .enroll(std::fs::read_to_string(tokens.join(name)).unwrap().trim(), &[])
+            .enroll(
+                std::fs::read_to_string(tokens.join(format!("{name}.token"))).unwrap().trim(),
+                &[],
+            )
             .await
             .success();
         agent.start().await;
@@ -95,7 +98,7 @@ async fn grpc_controller_manages_clusters_through_failover_renewal_and_rotation(
     };
     let mut harbour = start_agent(&fleet, "harbour").await;
     assert!(printed("stray: refused").await.contains("fleet=edge"));
-    let unused = std::fs::read_to_string(tokens.join("never")).unwrap();
+    let unused = std::fs::read_to_string(tokens.join("never.token")).unwrap();
 
     // The first host is the leader, and the only one that the controller could reach at first.
     assert_eq!(fleet.json(0, &["status"]).await["nodes"][0]["leader"], true);
@@ -122,17 +125,31 @@ async fn grpc_controller_manages_clusters_through_failover_renewal_and_rotation(
     wait_for_renewals(&fleet, 0).await;
     fleet.json(0, &["fleet", "authority", "end"]).await;
     list(json!({"harbour": edge, "quay": edge}));
-    let _quay = start_agent(&fleet, "quay").await;
+    let quay = start_agent(&fleet, "quay").await;
     printed(&format!("harbour: released {backup}")).await;
 
-    // A file that is being written retires nothing.
+    // Neither a wider limit nor a file that is being written retires anything.
+    let token =
+        crate::access::enroll::cluster_token(&fleet, &["zone", "--label", "fleet=core"]).await;
+    let _ = EnrolledAgent::in_directory(&fleet, "zone").enroll(&token, &[]).await.success();
+    fleet.json(0, &["user", "limit", "bot", "--none"]).await;
+    std::fs::write(tokens.join("notes.token"), "not a token").unwrap();
     std::fs::write(&inventory, "{\"clusters\": {").unwrap();
     printed("inventory.json: keeping the previous inventory").await;
-    list(json!({"quay": edge}));
+    // An empty backup is no basis for an upgrade.
+    std::fs::remove_file(quay.directory.with_extension("source").join("file")).unwrap();
+    list(json!({"quay": upgrading}));
+    printed("quay: do not upgrade yet").await;
+    assert_eq!(
+        fleet.json(0, &["backup", "holds"]).await.to_string().matches("releasable").count(),
+        0
+    );
     printed("harbour: retired").await;
     let clusters = fleet.json(0, &["cluster", "list"]).await;
-    assert_eq!((&clusters[0]["revoked"], clusters[1]["revoked"] == true), (&json!(true), false));
+    let revoked = clusters.as_array().unwrap().iter().filter(|it| it["revoked"] == true);
+    assert_eq!(revoked.map(|it| &it["name"]).collect::<Vec<_>>(), ["harbour"]);
     fleet.json(0, &["backup", "show", &backup]).await;
+    assert!(tokens.join("notes.token").exists());
     controller.wait().expect("closing its stdin stops it");
 }
 
@@ -187,11 +204,9 @@ async fn check_rotations(mut fleet: BootstrappedFleet) {
         })
         .await;
         assert_eq!(standard_clients_connect(&fleet, &user).await, [true; 3], "both roots, {round}");
-        if round == 1 {
-            let late = enroll_user(&fleet, "late", "viewer", &[]).await;
-            assert_eq!(standard_clients_connect(&fleet, &late).await, [true; 3], "the new root");
-            fleet.json(0, &["user", "revoke", "late"]).await;
-        }
+        let late = enroll_user(&fleet, &format!("late-{round}"), "viewer", &[]).await;
+        assert_eq!(standard_clients_connect(&fleet, &late).await, [true; 3], "a new user, {round}");
+        fleet.json(0, &["user", "revoke", &format!("late-{round}")]).await;
         fleet.json(0, &["fleet", "authority", "end"]).await;
         until_true("the old root is gone", async || {
             let _ = operate(&user, &["cluster", "list"]).await.success();

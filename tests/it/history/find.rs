@@ -119,3 +119,27 @@ async fn find_shortens_cluster_lists_and_respects_existing_grants() {
         "{found:?}"
     );
 }
+
+#[tests::simulated(second_tier)]
+async fn find_gives_up_early_during_a_bucket_outage() {
+    let directory = tempfile::tempdir().unwrap();
+    let bucket = directory.path().join("bucket");
+    std::fs::create_dir(&bucket).unwrap();
+    let extra = format!("[bucket]\nurl = {:?}\n", tests::bucket_url(&bucket));
+    let fleet =
+        Fleet::start_with(tests::fleet::TestFleetSettings { extra, ..Default::default() }).await;
+    fleet.admin_cli().json(&["fleet", "bundles", "--to", "bucket"]).await;
+    for name in (0..24).map(|number| format!("edge-{number:02}")) {
+        let agent = Agent::enroll_labeled(&fleet, &name, &fleet.scratch(&name), &[]).await;
+        std::fs::write(agent.source.join("menu"), "soup").expect("written");
+        agent.backup().await;
+    }
+    let is_settled =
+        async || fleet.admin_cli().json(&["fleet", "bundles", "status"]).await["settled"] == true;
+    tests::wait::until_true("the bundles are in the bucket", is_settled).await;
+    std::fs::rename(&bucket, directory.path().join("away")).unwrap();
+    std::fs::write(&bucket, "no directory").unwrap();
+    let key = fleet.recovery_files();
+    let found = fleet.admin_cli().run(&["find", "menu", "--recovery-key", tests::text(&key)]).await;
+    assert!(found.exit != 0 && found.stdout.contains("skipped, because"), "{found:?}");
+}

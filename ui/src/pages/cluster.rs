@@ -102,7 +102,11 @@ pub(crate) async fn show(request: &PageRequest) -> Result<Reply> {
     let rows = backups.iter().map(|backup| BackupTableRow {
         backup,
         drill: drills.iter().rfind(|drill| drill.point == backup.point),
-        hold: detail.holds.iter().find(|hold| hold.point == backup.point),
+        hold: detail
+            .holds
+            .iter()
+            .filter(|hold| hold.point == backup.point)
+            .max_by_key(|hold| &hold.until),
     });
 
     let (status, now, findings) = (&detail.status, detail.now, Vec::from_iter(&detail.findings));

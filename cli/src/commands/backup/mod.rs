@@ -55,6 +55,8 @@ pub enum BackupCommand {
     /// backup's cluster.
     Hold(hold::HoldArgs),
     /// End a releasable hold that you placed
+    ///
+    /// An admin also ends the releasable holds of revoked users.
     Release(hold::ReleaseArgs),
     /// List the backups that are protected by a hold
     Holds(hold::HoldsArgs),

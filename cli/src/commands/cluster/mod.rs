@@ -29,11 +29,11 @@ pub enum ClusterCommand {
     /// Show a cluster's agent, backups, sources, policies, drills, holds and problems
     #[command(alias = "describe")]
     Show(show::ShowArgs),
-    /// Create a one-time token that enrolls a cluster's agent (requires the admin role)
+    /// Create a one-time token that enrolls a cluster's agent (requires the admin or automation role)
     ///
     /// The cluster is registered when its agent uses the token.
     Enroll(Box<enroll::EnrollArgs>),
-    /// Set or remove a cluster's labels (requires the admin role)
+    /// Set or remove a cluster's labels (requires the admin or automation role)
     ///
     /// Labels decide which retention policies apply. If the new labels would reduce retention,
     /// the change takes effect after a delay. If you have several admins, a second admin must
@@ -55,7 +55,7 @@ pub enum ClusterCommand {
   # Reject a waiting agent
   strongroom cluster reject edge-8")]
     Reject(enroll::DecideArgs),
-    /// Revoke the access of a cluster's agent, even if it is connected (requires the admin role)
+    /// Revoke the access of a cluster's agent, even if it is connected (requires the admin or automation role)
     #[command(after_help = "Examples:
   # Revoke the certificates of a cluster's agents, and keep its backups
   strongroom cluster revoke harbour")]

@@ -2,8 +2,8 @@
 //! fully.
 
 use std::ops::ControlFlow;
-use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Mutex, PoisonError};
 
 use futures::{StreamExt, stream};
@@ -57,12 +57,30 @@ impl Repository {
         let heads = Mutex::new(self.heads()?);
         let save_pins =
             || self.save_heads(&mut heads.lock().unwrap_or_else(PoisonError::into_inner));
+        // During an outage, each read fails only after its retries.
+        let failed_in_a_row = AtomicUsize::new(0);
         let answer = async |cluster: &v1::Cluster| -> Result<Option<T>> {
             if cluster.head_sequence == 0 {
                 return Ok(None);
             }
-            let backups = self.open_history(&cluster.name, since, keys, &heads).await?;
-            read(&cluster.name, &backups).await.map(Some)
+            if failed_in_a_row.load(Relaxed) >= CLUSTERS_AT_ONCE / 2 {
+                let message = "skipped, because the backups of the other clusters are unavailable";
+                return Err(
+                    Error::new(Code::Unavailable, message).with_remedy("run `strongroom status`")
+                );
+            }
+            let result = match self.open_history(&cluster.name, since, keys, &heads).await {
+                Ok(backups) => read(&cluster.name, &backups).await.map(Some),
+                Err(error) => Err(error),
+            };
+            match result.as_ref().map_err(Error::code) {
+                Err(Code::Unavailable | Code::DeadlineExceeded) => {
+                    _ = failed_in_a_row.fetch_add(1, Relaxed)
+                }
+                Ok(_) => failed_in_a_row.store(0, Relaxed),
+                Err(_) => {}
+            }
+            result
         };
         let (answer, is_canceled) = (&answer, AtomicBool::new(false));
         let (bar, mut advance) = self.session().cluster_progress(clusters.len());

@@ -13,14 +13,15 @@ use proto_types::{ClusterId, LogTime, Severity};
 use super::context::ApplyContext;
 use crate::command::{ObservedVerdict, RecordDelivery, RecordVerdicts, SetReceivers};
 use crate::finding_kinds::{CHANGE_PENDING, RESTORED};
-use crate::levels::LOSS_LEVEL;
+use crate::levels::{AUTOMATION_LEVEL, LOSS_LEVEL};
 use crate::limits::{
     FINDING_KIND_BYTES_MAX, FINDING_TEXT_BYTES_MAX, NOTIFICATION_EVENTS_MAX,
     RECEIVER_NAME_BYTES_MAX, RECEIVERS_MAX, VERDICT_REASONS_MAX, VERDICTS_PER_COMMAND_MAX,
 };
 use crate::model::{
     Cluster, Event, Field, Finding, FindingKey, FindingScope, NotificationEvent, NotificationQueue,
-    NotificationType, Outcome, ReceiverProgress, Refusal, VerdictReasons, is_word,
+    NotificationType, Outcome, PrincipalId, PrincipalRow, ReceiverProgress, Refusal,
+    VerdictReasons, is_word,
 };
 use crate::state::State;
 use crate::state::preconditions::require_fleet;
@@ -133,12 +134,17 @@ pub(crate) fn record_delivery(
 pub(crate) struct NotificationBaseline {
     findings: OrdMap<FindingKey, Arc<Finding>>,
     clusters: OrdMap<ClusterId, Arc<Cluster>>,
+    principals: OrdMap<PrincipalId, Arc<PrincipalRow>>,
 }
 
 impl NotificationBaseline {
     /// Returns `None` if the fleet has no receiver.
     pub(crate) fn of(state: &State) -> Option<Self> {
-        let rows = || Self { findings: state.findings.clone(), clusters: state.clusters.clone() };
+        let rows = || Self {
+            findings: state.findings.clone(),
+            clusters: state.clusters.clone(),
+            principals: state.principals.clone(),
+        };
         state.notifications.is_enabled().then(rows)
     }
 
@@ -177,6 +183,27 @@ impl NotificationBaseline {
                 queue,
                 NotificationEvent { severity: severity(key, finding), previous_severity, ..event },
             );
+        }
+        // A revocation has ended the alerts of the cluster's findings, so a new agent reopens them.
+        for item in
+            self.principals.diff(&state.principals).filter(|_| state.level >= AUTOMATION_LEVEL)
+        {
+            if let DiffItem::Update { old: (_, old), new: (PrincipalId::Agent(id), new) } = item
+                && old.is_revoked()
+                && !new.is_revoked()
+            {
+                let (change, cluster) = (NotificationType::FindingOpened, state.clusters.get(id));
+                let open = state
+                    .findings
+                    .iter()
+                    .filter(|(key, _)| key.scope == FindingScope::Cluster(*id));
+                for (key, finding) in open.filter(|(_, it)| it.held.is_empty()) {
+                    push(
+                        queue,
+                        finding_event(change, key, finding, cluster.map(|it| &**it), context.now),
+                    );
+                }
+            }
         }
         if state.clusters.len() < self.clusters.len() {
             for (id, cluster) in &self.clusters {

@@ -6,6 +6,7 @@
 
 use proto_types::SessionId;
 
+use super::access::cluster_limits::share_of;
 use super::context::ApplyContext;
 use crate::command::{ExpireSessions, Request};
 use crate::limits::{EXPIRED_MAX, SESSION_RESULTS_MAX, SESSIONS_MAX};
@@ -22,7 +23,7 @@ pub(crate) fn execute_once(
     execute: impl FnOnce(&mut State, &mut ApplyContext<'_>) -> Outcome,
 ) -> Outcome {
     let Some((id, number)) = request.session else { return execute(state, context) };
-    match cached_result(state, context, (id, number), request.digest) {
+    match cached_result(state, context, (id, number), request) {
         Ok(Some(outcome)) => outcome,
         Ok(None) => {
             let outcome = execute(state, context);
@@ -43,7 +44,7 @@ fn cached_result(
     state: &mut State,
     context: &ApplyContext<'_>,
     (id, number): (SessionId, u64),
-    digest: u64,
+    Request { digest, sender, .. }: &Request,
 ) -> Result<Option<Outcome>, Refusal> {
     if number == 0 {
         return Err(Refusal::InvalidField { field: Field::RequestNumber });
@@ -54,14 +55,18 @@ fn cached_result(
         if number > SESSION_RESULTS_MAX as u64 {
             return Err(Refusal::SessionExpired { session: id, number });
         }
-        check_limit(Limit::Sessions, state.sessions.len() + 1, SESSIONS_MAX)?;
+        check_limit(
+            Limit::Sessions,
+            state.sessions.len() + 1,
+            share_of(SESSIONS_MAX, sender.as_ref()),
+        )?;
         return Ok(None);
     };
     session.last_used = context.now;
     if number <= session.forgotten {
         return Err(Refusal::SessionExpired { session: id, number });
     }
-    if digest != 0 && session.digests.get(&number).is_some_and(|first| *first != digest) {
+    if *digest != 0 && session.digests.get(&number).is_some_and(|first| first != digest) {
         return Err(Refusal::InvalidField { field: Field::WriteIdReused });
     }
     Ok(session.results.get(&number).cloned())

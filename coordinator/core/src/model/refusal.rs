@@ -685,6 +685,8 @@ words! {
         LabelsPending = 30, "an admin's change of this cluster's labels is pending", "wait until it takes effect or is canceled; `strongroom pending list` shows it", Conflict;
         LabelsChanged = 31, "the cluster's labels or policies changed during the request", "read the labels again, and send a new request", Conflict;
         NoOwnHold = 32, "you have no releasable hold on this backup, and only its creator can release one", "run `strongroom backup holds` to list the holds", NothingMatches;
+        NameNotNew = 33, "the cluster name is in use or reserved, and the automation role enrolls only new names", "choose another name, or ask an admin", AlreadyExists;
+        AutomationName = 34, "an automation user cannot get another role", "choose another name", Conflict;
     }
     second remedy: /** What to do about it. */
 }

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
+use proto_types::verdict::DEFAULT_RPO_MS;
 use proto_types::{ClusterId, LogTime};
 
 use super::State;
@@ -65,17 +66,17 @@ impl State {
         }
         self.all_policies().flatten().find_map(|policies| {
             let of = |labels| policies.matching(labels).map(|policy| &policy.protection);
-            let is_longer = |seconds: fn(&ProtectionSettings) -> u64| {
+            let is_longer = |seconds: fn(&ProtectionSettings) -> u64, unset: u64| {
                 let shortest = |labels| of(labels).map(seconds).filter(|it| *it > 0).min();
-                shortest(labels).unwrap_or(u64::MAX) > shortest(&cluster.labels).unwrap_or(u64::MAX)
+                shortest(labels).unwrap_or(unset) > shortest(&cluster.labels).unwrap_or(unset)
             };
             let loses_schedule = of(&cluster.labels).any(|old| {
                 !old.schedule.is_empty() && of(labels).all(|new| new.schedule != old.schedule)
             });
             let settings = [
                 (loses_schedule, "schedule"),
-                (is_longer(|it| it.rpo_seconds), "RPO"),
-                (is_longer(|it| it.drill_seconds), "drills"),
+                (is_longer(|it| it.rpo_seconds, DEFAULT_RPO_MS / 1000), "RPO"),
+                (is_longer(|it| it.drill_seconds, u64::MAX), "drills"),
             ];
             settings.into_iter().find_map(|(is_weaker, name)| is_weaker.then_some(name))
         })

@@ -128,3 +128,33 @@ fn receivers_recorded_after_a_restore_learn_of_it() {
     let kinds: Vec<&str> = events.map(|(_, it)| it.key.kind.as_str()).collect();
     assert_eq!(kinds, ["restored", "no-backup"]);
 }
+
+#[test]
+fn enrolling_a_revoked_cluster_again_reopens_its_findings() {
+    use coordinator_core::{
+        AUTOMATION_LEVEL, CreateEnrollToken, EnrollGrant, PrincipalId, RedeemEnrollToken,
+        RevokeParty,
+    };
+    let mut world = CoreTestWorld::new();
+    world.ok(Command::RaiseLevel(RaiseLevel { to: AUTOMATION_LEVEL }));
+    world.ok(crate::encoding::fixtures::set_authority());
+    open_finding(&mut world);
+    world.ok(set_receivers(&["a"]));
+    let row = world.state.cluster(&cluster(1)).unwrap().clone();
+    world.ok(Command::RevokeParty(RevokeParty { party: PrincipalId::Agent(row.id) }));
+    let grant =
+        EnrollGrant::Cluster { cluster: row.id, name: row.name, labels: row.labels, again: true };
+    let token = CreateEnrollToken { token: [1; 32], grant, count: 1, ttl_ms: 3_600_000 };
+    world.ok(Command::CreateEnrollToken(Box::new(token)));
+    assert_eq!(queued(&world), []);
+    world.ok(Command::RedeemEnrollToken(Box::new(RedeemEnrollToken {
+        token: [1; 32],
+        key: [2; 32],
+        name: String::new(),
+        candidate: cluster(9),
+        signing_key: row.signing_key,
+        kube_system_uid: None,
+        ends: world.state.log_time().plus_millis(3_600_000),
+    })));
+    assert_eq!(queued(&world), [(1, NotificationType::FindingOpened)]);
+}

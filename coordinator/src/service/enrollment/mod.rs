@@ -307,10 +307,8 @@ impl EnrollmentService {
             };
             caller.admin(what, AdminAction::CreateToken(&message))?;
             if caller.is_automation() {
-                let (state, now) =
-                    (self.0.raft.read().await?.state, self.0.raft.log_time_now().await);
                 let user = cluster_limit::current_user().unwrap_or_default();
-                automation::check_token(&state, &user, &message, now)?;
+                automation::check_token(&self.0.view(false).await?.state, &user, &message)?;
             }
             if message.again && message.cluster.is_empty() && is_sso_user_name(&message.operator) {
                 return self.0.reset_sso_user(message).await;

@@ -7,7 +7,7 @@ mod verdicts;
 use std::sync::Arc;
 
 use coordinator_core::limits::LABEL_BYTES_MAX;
-use coordinator_core::{Command, Labels, Outcome, SetLabels, SetPolicies};
+use coordinator_core::{AUTOMATION_LEVEL, Command, Labels, Outcome, SetLabels, SetPolicies};
 use futures::FutureExt;
 use proto::identity::Role;
 use proto::v1::policies_server::Policies;
@@ -98,8 +98,10 @@ impl ServiceContext {
             )));
         }
         let labels = command.applied_to(&before.labels);
-        // The command would withdraw a pending change of the labels.
-        if labels == before.labels {
+        // Below that level, the command would withdraw a pending change. From it, only a retry needs a record.
+        if labels == before.labels
+            && (message.write_id.is_none() || state.level() < AUTOMATION_LEVEL)
+        {
             let (change, labels) = (Some(Default::default()), labels.into_iter().collect());
             return Ok(v1::LabelClusterResponse { change, labels, not_there });
         }
@@ -110,7 +112,11 @@ impl ServiceContext {
         }
         let command = Command::SetLabels(Box::new(command));
         let (change, view) = self.change_retention(message.write_id.as_ref(), command).await?;
-        let waiting = view.state.pending_labels(&cluster).map(|(_, labels)| labels);
+        let waiting = view
+            .state
+            .pending_labels(&cluster)
+            .filter(|_| change.act != 0)
+            .map(|(_, labels)| labels);
         let labels = waiting.or(view.state.cluster(&cluster).map(|cluster| &cluster.labels));
         let labels = labels.into_iter().flatten().map(|(k, v)| (k.clone(), v.clone())).collect();
         Ok(v1::LabelClusterResponse { change: Some(change), labels, not_there })

@@ -12,36 +12,15 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use proto::identity::Principal;
 use proto::{ApiError, EncodedRequest};
-use proto_types::{ClusterId, Code, Sha256};
+use proto_types::{ClusterId, Code};
 use tonic::{Request, Response, Status};
 
+use super::user_call::{CALL, UserCall};
 use crate::audit::{AuditContext, audit_event_name};
 use crate::auth::{Caller, revoked_error};
 use crate::errors::refusal_error;
 use crate::service::ServiceContext;
 use crate::state::applied::AppliedStateView;
-
-tokio::task_local! {
-    /// The current request, if a user sent it. Spawned tasks do not inherit it.
-    static CALL: UserCall;
-}
-
-struct UserCall {
-    user: String,
-    method: &'static str,
-    message: EncodedRequest,
-}
-
-/// Returns a hash of the current request and its user, or zero if the caller is not a user.
-pub(crate) fn request_digest() -> u64 {
-    let digest = CALL.try_with(|UserCall { user, method, message }| {
-        let head = format!("{user} {method}\0");
-        let parts = [vec![head.as_bytes()], message.sorted_fields()].concat();
-        let hash = Sha256::digest_parts(&parts);
-        u64::from_be_bytes(std::array::from_fn(|at| hash[at])).max(1)
-    });
-    digest.unwrap_or(0)
-}
 
 /// How a gRPC method treats a user who has a cluster limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

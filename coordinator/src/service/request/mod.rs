@@ -9,3 +9,4 @@ mod recovering;
 pub(crate) mod selection;
 pub(crate) mod session_pool;
 pub(crate) mod upload_lease;
+pub(crate) mod user_call;

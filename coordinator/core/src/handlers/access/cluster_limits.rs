@@ -76,6 +76,20 @@ fn is_invited(state: &State, user: &str, now: LogTime) -> bool {
     })
 }
 
+/// Returns the sender's name if it has the automation role.
+pub(crate) fn automation_name(sender: Option<&AuditSender>) -> Option<&str> {
+    match &sender?.actor {
+        Actor::User { name, role: UserRole::Automation } => Some(name),
+        _ => None,
+    }
+}
+
+/// Returns how far the sender may fill a table with `max` rows. A faulty program must leave room for
+/// people and agents.
+pub(crate) fn share_of(max: usize, sender: Option<&AuditSender>) -> usize {
+    if automation_name(sender).is_some() { max / 2 } else { max }
+}
+
 /// Returns the name and role of the sender, who must be a user that is not revoked.
 pub(crate) fn require_user<'a>(
     state: &State,

@@ -13,7 +13,7 @@ use crate::command::{
 };
 use crate::handlers::clusters::registration;
 use crate::handlers::context::ApplyContext;
-use crate::levels::RETENTION_LEVEL;
+use crate::levels::{AUTOMATION_LEVEL, RETENTION_LEVEL};
 use crate::limits::{
     ENROLL_APPROVED_MS, ENROLL_COUNT_MAX, ENROLL_TOKEN_TTL_MS_MAX, ENROLL_TOKENS_MAX,
     PENDING_ENROLLMENTS_MAX,
@@ -55,18 +55,30 @@ pub(crate) fn create(
         let same = existing.left == command.count && is_same(&existing.grant, &command.grant);
         return if same { Ok(created(existing)) } else { Err(Refusal::EnrollTokenRefused) };
     }
+    let automation = cluster_limits::automation_name(sender);
+    // A new token would replace another user's, and the usual refusal describes the existing cluster.
+    if let (Some(_), EnrollGrant::Cluster { name, .. }) = (automation, &command.grant)
+        && state.is_name_claimed(name, automation, context.now)
+    {
+        return Err(AccessProblem::NameNotNew.into());
+    }
     let grant = validate_grant(state, &command.grant)?;
     let creator = state.token_creator(sender, "")?;
     let replaced =
         |token: &EnrollToken| token.left > 0 && is_for_same_principal(&token.grant, &grant);
+    // Used and revoked tokens only serve the audit log, so they make room.
+    let is_crowded =
+        state.level >= AUTOMATION_LEVEL && state.enroll_tokens.len() >= ENROLL_TOKENS_MAX / 2;
     let gone: Vec<_> = state
         .enroll_tokens
         .iter()
-        .filter(|(_, token)| token.expires <= context.now || replaced(token))
+        .filter(|(_, token)| {
+            token.expires <= context.now || replaced(token) || (is_crowded && token.left == 0)
+        })
         .map(|(hash, _)| *hash)
         .collect();
     let kept = state.enroll_tokens.len() - gone.len() + 1;
-    check_limit(Limit::EnrollTokens, kept, ENROLL_TOKENS_MAX)?;
+    check_limit(Limit::EnrollTokens, kept, cluster_limits::share_of(ENROLL_TOKENS_MAX, sender))?;
     for hash in gone {
         state.enroll_tokens.remove(&hash);
     }
@@ -127,15 +139,19 @@ fn validate_grant(state: &State, grant: &EnrollGrant) -> Result<EnrollGrant, Ref
                 (None, false) => Ok(grant.clone()),
             }
         }
-        EnrollGrant::User { name, again, .. } => {
+        EnrollGrant::User { name, role, again } => {
             check_user(name)?;
             if state.is_sso_user(name) {
                 return Err(AccessProblem::SsoUserManaged.into());
             }
-            let exists = state
-                .principal(&PrincipalId::User(name.clone()))
-                .is_some_and(|row| !row.is_revoked());
-            match (exists, again) {
+            let row = state.principal(&PrincipalId::User(name.clone()));
+            // The row is the only sign that the audit log has a role that older releases cannot read.
+            if row.is_some_and(|row| row.role == Some(UserRole::Automation))
+                && *role != UserRole::Automation
+            {
+                return Err(AccessProblem::AutomationName.into());
+            }
+            match (row.is_some_and(|row| !row.is_revoked()), again) {
                 (true, false) => Err(Refusal::AlreadyEnrolled { name: name.clone() }),
                 // Allow `again` for an unknown name. The first user is created with the fleet's
                 // files and has no row.
@@ -424,6 +440,7 @@ pub(crate) fn decide(
 pub(crate) fn renew(
     state: &mut State,
     context: &mut ApplyContext<'_>,
+    sender: Option<&AuditSender>,
     command: &RecordCertificate,
 ) -> Result<Outcome, Refusal> {
     require_fleet(state)?;
@@ -451,6 +468,9 @@ pub(crate) fn renew(
         issued: row.issued.max(generation),
         since: context.now,
         ends: command.ends,
+        // After a snapshot restore, a user without a role could be an admin.
+        role: cluster_limits::automation_name(sender)
+            .map_or(row.role, |_| Some(UserRole::Automation)),
         ..row
     };
     state.principals.insert(party.clone(), Arc::new(row));
@@ -490,6 +510,10 @@ pub(crate) fn revoke(
     let before = state.principal(party).cloned();
     let was_known = before.is_some();
     let before = before.unwrap_or_default();
+    if before.is_revoked() && cluster_limits::automation_name(sender).is_some() {
+        // Keep a token with which an admin enrolls the cluster again.
+        return Ok(Outcome::PartyRevoked { was_known });
+    }
     if !before.is_revoked() {
         let least = before.issued.max(before.least).saturating_add(1);
         let row = PrincipalRow { least, since: context.now, ends: LogTime::ZERO, ..before };

@@ -7,10 +7,12 @@ use proto_types::{ClusterId, LogTime};
 
 use crate::command::HoldBackup;
 use crate::handlers::context::ApplyContext;
+use crate::handlers::pending_queue::require_admin;
 use crate::levels::RETENTION_LEVEL;
 use crate::limits::{HOLD_MS_MAX, HOLDS_PER_CLUSTER_MAX};
 use crate::model::{
-    AccessProblem, Actor, AuditSender, Field, Hold, Limit, Outcome, Refusal, check_limit,
+    AccessProblem, Actor, AuditSender, Field, Hold, Limit, Outcome, PrincipalId, PrincipalRow,
+    Refusal, check_limit,
 };
 use crate::state::State;
 use crate::state::preconditions::require_cluster;
@@ -37,7 +39,19 @@ pub(crate) fn hold(
     let hold = Hold { until, by, since: now, is_releasable };
     let key = hold.key(cluster, sequence);
     if is_releasable && until == LogTime::ZERO {
-        state.holds.remove(&key).ok_or(AccessProblem::NoOwnHold)?;
+        // An admin also releases the holds of revoked users, who no longer can.
+        let (before, is_admin) = (state.clone(), require_admin(sender).is_ok());
+        let is_gone = |user: &String| {
+            before.principal(&PrincipalId::User(user.clone())).is_some_and(PrincipalRow::is_revoked)
+        };
+        state.remove_holds(cluster, |at, it| {
+            at == sequence
+                && it.is_releasable
+                && (it.by == hold.by || (is_admin && is_gone(&it.by)))
+        });
+        if state.holds.len() == before.holds.len() {
+            return Err(AccessProblem::NoOwnHold.into());
+        }
         return Ok(Outcome::BackupHeld { until });
     }
     if until <= now || until.millis_since(now) > HOLD_MS_MAX {

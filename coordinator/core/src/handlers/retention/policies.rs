@@ -9,13 +9,15 @@ use std::sync::Arc;
 use proto_types::{ClusterId, LogTime};
 
 use crate::command::{SetLabels, SetPolicies};
+use crate::handlers::access::cluster_limits::automation_name;
 use crate::handlers::clusters::registration;
 use crate::handlers::context::ApplyContext;
 use crate::handlers::pending_queue;
 use crate::handlers::pending_queue::withdraw;
+use crate::levels::AUTOMATION_LEVEL;
 use crate::model::{
     AccessProblem, ActivePolicies, Actor, AuditSender, Field, Labels, Outcome, PendingChange,
-    Refusal, RetentionPolicies, UserRole,
+    Refusal, RetentionPolicies,
 };
 use crate::state::State;
 use crate::state::preconditions::{require_cluster, require_fleet};
@@ -60,14 +62,14 @@ pub(crate) fn set_labels(
     sender: Option<&AuditSender>,
     command: &SetLabels,
 ) -> Result<Outcome, Refusal> {
-    let is_automation = matches!(
-        sender.map(|sender| &sender.actor),
-        Some(Actor::User { role: UserRole::Automation, .. })
-    );
+    let is_automation = automation_name(sender).is_some();
     let by = if is_automation { "" } else { pending_queue::require_admin(sender)? };
     let cluster = require_cluster(state, &command.cluster)?;
     let labels = command.applied_to(&cluster.labels);
     registration::check_labels(&labels)?;
+    if state.level >= AUTOMATION_LEVEL && labels == cluster.labels {
+        return Ok(Outcome::RetentionSet { change_id: None, withdrawn: None });
+    }
     let waits = state.pending_labels(&cluster.id);
     if is_automation && waits.is_some() {
         return Err(AccessProblem::LabelsPending.into());

@@ -70,7 +70,7 @@ impl State {
     /// Returns whether a cluster name is registered, waiting for approval, or reserved by an unused
     /// token that `except` did not create. A cluster stays registered while it is revoked or its
     /// deletion is pending.
-    pub fn is_name_claimed(&self, name: &str, except: Option<&str>, now: LogTime) -> bool {
+    pub(crate) fn is_name_claimed(&self, name: &str, except: Option<&str>, now: LogTime) -> bool {
         let reserves = |token: &EnrollToken| {
             token.is_open(now)
                 && except != Some(&token.creator)

@@ -120,3 +120,50 @@ fn a_request_number_belongs_to_one_request() {
     assert!(!world.state.cluster(&cluster(1)).unwrap().labels.contains_key("b"));
     round_trip(&world.state);
 }
+
+#[test]
+fn automation_cannot_use_up_the_tokens() {
+    let mut world = world();
+    world.ok(crate::encoding::fixtures::set_authority());
+    let create = |world: &mut CoreTestWorld, actor: Actor, number: usize| {
+        let (mut token, name) = ([0; 32], format!("name-{number}"));
+        token[..8].copy_from_slice(&number.to_be_bytes());
+        let grant =
+            EnrollGrant::Cluster { cluster: cluster(9), name, labels: Labels::new(), again: false };
+        let command = Box::new(CreateEnrollToken { token, grant, count: 1, ttl_ms: HOUR_MS });
+        let sender = Some(AuditSender { actor, certificate: None, via: NodeId::new(1) });
+        let request = Request { sender, ..world.request(Command::CreateEnrollToken(command)) };
+        let voters = coordinator_core::Voters::of(world.voters.clone());
+        let log =
+            coordinator_core::LogContext { index: proto_types::LogIndex::new(99), voters: &voters };
+        // The checks of `CoreTestWorld::apply` would take too long for thousands of rows.
+        coordinator_core::apply(&mut world.state, &request, &log).outcome.refusal().is_none()
+    };
+    let (bot, other) = (user("bot", UserRole::Automation), user("other", UserRole::Automation));
+    let created = (0..).take_while(|number| create(&mut world, bot.clone(), *number)).count();
+    assert_eq!(created, coordinator_core::limits::ENROLL_TOKENS_MAX / 2);
+    assert!(create(&mut world, user("ann", UserRole::Admin), 100_000));
+    assert!(!create(&mut world, other.clone(), 100_001));
+    let party = coordinator_core::PrincipalId::User("bot".into());
+    admin(&mut world, "ann", Command::RevokeParty(coordinator_core::RevokeParty { party }));
+    assert!(create(&mut world, other, 100_001));
+}
+
+#[test]
+fn automation_cannot_use_up_the_sessions() {
+    let mut world = world();
+    let voters = coordinator_core::Voters::of(world.voters.clone());
+    let log =
+        coordinator_core::LogContext { index: proto_types::LogIndex::new(99), voters: &voters };
+    let mut is_admitted = |role, number: u128| {
+        let sender =
+            Some(AuditSender { actor: user("ann", role), certificate: None, via: NodeId::new(1) });
+        let session = Some((proto_types::SessionId::from_bytes(number.to_be_bytes()), 1));
+        let command = Command::RaiseLevel(RaiseLevel { to: AUTOMATION_LEVEL });
+        let request = Request { session, sender, ..world.request(command) };
+        coordinator_core::apply(&mut world.state, &request, &log).outcome.refusal().is_none()
+    };
+    let admitted = (1..).take_while(|number| is_admitted(UserRole::Automation, *number)).count();
+    assert_eq!(admitted, coordinator_core::limits::SESSIONS_MAX / 2);
+    assert!(is_admitted(UserRole::Viewer, u128::MAX));
+}

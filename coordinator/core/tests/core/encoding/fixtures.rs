@@ -298,7 +298,7 @@ pub(crate) fn requests() -> Vec<(String, Request)> {
         .collect()
 }
 
-fn set_authority() -> Command {
+pub(crate) fn set_authority() -> Command {
     Command::SetAuthority(SetAuthority {
         root_certificate: b"certificate".to_vec(),
         sealed_root_key: b"sealed".to_vec(),
