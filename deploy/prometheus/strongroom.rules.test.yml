@@ -117,6 +117,17 @@ tests:
       - {eval_time: 130m, alertname: StrongroomDataLoss, exp_alerts: *loss}
       - {eval_time: 190m, alertname: StrongroomDataLoss}
 
+  - name: an RPO that was missed shortly before an outage
+    interval: 1m
+    input_series:
+      - {series: 'strongroom_outage{job="strongroom", instance="a", phase="active"}', values: 0x19 1x39}
+      - {series: 'strongroom_cluster_unprotected_reasons{job="strongroom", instance="a", member_cluster="dead", reason="rpo-missed"}', values: 0x14 1x44}
+    promql_expr_test:
+      - expr: max by (alertname, member_cluster) (ALERTS{alertstate="firing", member_cluster!=""})
+        eval_time: 26m
+        exp_samples:
+          - {labels: '{alertname="StrongroomClusterNotBackedUp", member_cluster="dead"}', value: 1}
+
   - name: a bucket outage from minute 20 to 60 starts alerts only for separate and lasting problems
     interval: 1m
     input_series:

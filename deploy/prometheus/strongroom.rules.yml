@@ -34,7 +34,7 @@ groups:
             unless on (job, instance) strongroom:cut_off
             unless (
               strongroom_cluster_unprotected_reasons{reason=~"no-backup|rpo-missed|drill-overdue"} and on (job) strongroom:outage
-              unless on (job, member_cluster) ALERTS{alertname="StrongroomClusterNotBackedUp", alertstate="firing"}
+              unless on (job, member_cluster) ALERTS{alertname="StrongroomClusterNotBackedUp"}
             )
             or ALERTS{alertname="StrongroomClusterNotBackedUp", alertstate="firing"} and on (job) strongroom:no_leader
           )

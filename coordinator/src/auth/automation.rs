@@ -79,7 +79,7 @@ pub(crate) fn check_token(
     require_within_limit(state, user, &request.labels.clone().into_iter().collect())
 }
 
-/// Checks the end of a hold that nobody can release, and that therefore outlasts a revocation.
+/// Checks the end of a fixed hold, which outlasts a revocation.
 pub(crate) fn check_fixed_hold(until_ms: u64, now: LogTime) -> Result<(), ApiError> {
     if until_ms <= now.as_millis() + FIXED_HOLD_DAYS_MAX * 86_400_000 {
         return Ok(());
@@ -109,7 +109,7 @@ pub(crate) fn check_labels(
     })
 }
 
-/// Returns the kind of selector that matches `after` but not `before`. It names nobody, because the
+/// Returns the kind of selector that matches `after` but not `before`. It names no user, because the
 /// role cannot list users.
 fn gains_access(
     state: &State,

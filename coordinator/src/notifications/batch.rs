@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use coordinator_config::FleetConfig;
 use coordinator_config::notifications::{MessageFormat, ReceiverConfig};
-use coordinator_core::finding_kinds::{BUCKET_UNREACHABLE, CHANGE_PENDING};
+use coordinator_core::finding_kinds::{
+    AUDIT_BEHIND, BUCKET_LOCK_FAILING, BUCKET_UNREACHABLE, CHANGE_PENDING, FLEET_RECORD_OUTDATED,
+};
 use coordinator_core::{
     Erasure, Finding, FindingKey, FindingScope, Loss, NotificationEvent, NotificationType,
     ReceiverProgress, State,
@@ -37,7 +39,7 @@ pub(super) struct NotificationMessage {
     pub(super) events: Vec<(u64, NotificationEvent)>,
     /// The open findings whose alerts the revocations among the events have ended.
     pub(super) muted: Vec<FindingKey>,
-    /// The worst severity with which any coordinator still reports the bucket as unreachable.
+    /// The worst severity of the open findings that share the bucket's alert.
     pub(super) bucket_severity: Option<Severity>,
 }
 
@@ -68,7 +70,9 @@ impl NotificationMessage {
             let open = open.filter(|(key, it)| causes::is_muted(state, key, &it.held));
             muted.extend(open.map(|(key, _)| key.clone()));
         }
-        let of_bucket = state.findings().filter(|(key, _)| is_bucket_outage(key));
+        let of_bucket = state.findings().filter(|(key, _)| {
+            is_bucket_outage(key) || (is_bucket_symptom(key) && receiver.selector.is_empty())
+        });
         Self {
             dropped: queue.dropped_after(delivered).min(sending.saturating_sub(delivered)),
             events,
@@ -139,7 +143,7 @@ fn redacted(fleet: FleetId, event: &NotificationEvent) -> NotificationEvent {
 }
 
 /// Returns the record of the deletion whose execution cleared this pending change. The queue has
-/// an event of its own only for an unprotected cluster, and that names nobody.
+/// an event of its own only for an unprotected cluster, and that names no user.
 fn executed_deletion<'a>(state: &'a State, event: &NotificationEvent) -> Option<&'a Erasure> {
     let FindingKey { kind, subject, .. } = &event.key;
     let is_ended = event.change == NotificationType::FindingCleared && kind == CHANGE_PENDING.name;
@@ -193,6 +197,11 @@ fn is_wanted(receiver: &ReceiverConfig, state: &State, event: &NotificationEvent
 /// Returns whether a finding is one coordinator's report of an outage of the bucket.
 pub(super) fn is_bucket_outage(key: &FindingKey) -> bool {
     matches!(key.scope, FindingScope::Node(_)) && key.kind == BUCKET_UNREACHABLE.name
+}
+
+/// Returns whether a finding is a warning that an outage of the bucket would explain.
+pub(super) fn is_bucket_symptom(key: &FindingKey) -> bool {
+    [FLEET_RECORD_OUTDATED, AUDIT_BEHIND, BUCKET_LOCK_FAILING].iter().any(|it| it.name == key.kind)
 }
 
 /// Returns whether an event reports a revocation or a deletion, which has no end to wait for.

@@ -6,7 +6,9 @@ use proto_types::Severity;
 use ring::digest;
 use serde_json::{Value, json};
 
-use super::batch::{NotificationMessage, is_bucket_outage, is_notice, is_verdict};
+use super::batch::{
+    NotificationMessage, is_bucket_outage, is_bucket_symptom, is_notice, is_verdict,
+};
 use super::json::timestamp;
 use super::summary::{ChatMessage, dropped_sentence, latest, sentence};
 
@@ -54,7 +56,7 @@ pub(super) fn render(
         });
         body
     };
-    // A notice stays in PagerDuty's history, and ends the alerts that nobody can act on anymore.
+    // A notice stays in PagerDuty's history, and ends the alerts that no longer need action.
     for (number, event) in message.events.iter().filter(|(_, event)| is_notice(event)) {
         let key = message.event_id(*number, event);
         bodies.extend([alert(&key, event, Severity::Warning), resolve(&key)]);
@@ -75,9 +77,15 @@ pub(super) fn render(
             true => alert_key(message, &event.key.scope.to_string()),
             false => finding_key(message, &event.key),
         };
-        // All coordinators share one alert for the bucket, which the last of them resolves.
-        let shared = is_bucket_outage(&event.key).then(|| alert_key(message, "bucket"));
-        if is_open {
+        // All coordinators share one alert for the bucket. It covers the symptoms of the outage too,
+        // and the last of all these findings resolves it.
+        let is_symptom = is_bucket_symptom(&event.key);
+        let shared =
+            (is_bucket_outage(&event.key) || is_symptom).then(|| alert_key(message, "bucket"));
+        if is_open && is_symptom {
+            let is_covered = message.bucket_severity == Some(Severity::Critical);
+            bodies.extend((!is_covered).then(|| alert(&own, event, event.severity)));
+        } else if is_open {
             bodies.push(alert(&shared.unwrap_or(own), event, event.severity));
         } else {
             let shared = shared.filter(|_| message.bucket_severity < Some(min_severity));

@@ -346,7 +346,8 @@ impl PagedLeader {
         self.0.round();
         self.0.round();
         let (messages, mut triggered) = (self.0.deliver(2), Vec::new());
-        for body in messages.iter().flat_map(|it| pagerduty::render(it, "k", Severity::Critical)) {
+        let least = self.0.config.notifications.receivers[2].min_severity;
+        for body in messages.iter().flat_map(|it| pagerduty::render(it, "k", least)) {
             let key = body["dedup_key"].as_str().unwrap().to_owned();
             self.1.remove(&key);
             if let Some(summary) = body["payload"]["summary"].as_str() {
@@ -376,6 +377,24 @@ fn selective_receiver_gets_one_bucket_alert_without_its_text() {
         paged.0.run(Command::ClearFinding(ClearFinding { key: of(node) }));
         assert_eq!(paged.page()[1].len(), left, "{node}");
     }
+}
+
+#[test]
+fn bucket_alert_covers_the_warnings_that_the_outage_causes() {
+    let mut paged = PagedLeader::new(0);
+    let receiver = &mut paged.0.config.notifications.receivers[2];
+    (receiver.selector, receiver.min_severity) = (Default::default(), Severity::Warning);
+    let outage = key(FindingScope::Node(NodeId::new(1)), "bucket-unreachable");
+    let symptom = key(FindingScope::Fleet, "audit-behind");
+    paged.0.raise(outage.clone(), Severity::Critical, "down");
+    paged.0.raise(symptom.clone(), Severity::Warning, "behind");
+    assert_eq!(paged.page()[1].len(), 1);
+    for (key, left) in [(outage, 1), (symptom.clone(), 0)] {
+        paged.0.run(Command::ClearFinding(ClearFinding { key }));
+        assert_eq!(paged.page()[1].len(), left);
+    }
+    paged.0.raise(symptom, Severity::Warning, "behind");
+    assert_eq!(paged.page()[1].len(), 1, "without an outage, it has its own alert");
 }
 
 #[test]

@@ -214,7 +214,7 @@ impl GaugeTracker {
     }
 
     /// Returns the verdict of each cluster by name. A reason that has ended is returned once with 0,
-    /// and a deleted cluster once without a verdict. If `now` is not set, the last reasons stand.
+    /// and a deleted cluster once without a verdict. If `now` is not set, the last reasons are kept.
     fn verdicts(&mut self, state: &State, now: Option<LogTime>) -> BTreeMap<String, VerdictGauges> {
         let Some(now) = now else {
             let names = self.reasons.keys().chain(state.clusters().map(|cluster| &cluster.name));

@@ -14,7 +14,7 @@ import os
 import pathlib
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import grpc
@@ -129,12 +129,14 @@ def enroll(name: str, labels: dict[str, str]) -> None:
     report(name, f"waiting for an agent to enroll with {path}")
 
 
-def withdraw(path: pathlib.Path) -> None:
-    """Revokes and deletes a token that is no longer needed."""
-    token = base64.urlsafe_b64decode(path.read_text().strip().removeprefix("strongroom-enroll-") + "==")
-    with reporting_refusals(path.stem):
-        call("Enrolment.Revoke", token_hash=token_hash(token[82:114])[:8])
-    path.unlink()
+def withdraw_tokens(is_unneeded: Callable[[str], bool]) -> None:
+    """Revokes and deletes the tokens of some clusters."""
+    for path in token_dir.glob("*.token"):
+        if is_unneeded(path.stem) and (text := path.read_bytes().strip()).startswith(b"strongroom-enroll-"):
+            secret = base64.urlsafe_b64decode(text.removeprefix(b"strongroom-enroll-") + b"==")[82:114]
+            with reporting_refusals(path.stem):
+                call("Enrolment.Revoke", token_hash=token_hash(secret)[:8])
+            path.unlink()
 
 
 def prepare_upgrade(name: str) -> None:
@@ -183,10 +185,7 @@ def reconcile_cluster(name: str, cluster: Any, held: list[int]) -> None:
 def reconcile() -> None:
     clusters = {cluster.name: cluster for cluster in rows("Fleet.ListClusters", "clusters")}
     holds = [hold for hold in rows("Acts.ListHolds", "holds") if hold.releasable and hold.by == user]
-    for path in token_dir.glob("*.token"):
-        is_unneeded = path.stem in clusters or path.stem not in inventory["clusters"]
-        if is_unneeded and path.read_bytes().startswith(b"strongroom-enroll-"):
-            withdraw(path)
+    withdraw_tokens(lambda name: name in clusters or name not in inventory["clusters"])
     for name in sorted(clusters.keys() | inventory["clusters"].keys()):
         with reporting_refusals(name):
             reconcile_cluster(name, clusters.get(name), [hold.sequence for hold in holds if hold.cluster == name])
@@ -214,7 +213,7 @@ def read_inventory() -> dict[str, Any]:
     return read
 
 
-inventory, after, reconciled = read_inventory(), None, 0.0
+inventory, after, log_id, reconciled = read_inventory(), None, None, 0.0
 names = x509.load_pem_x509_certificates((user_dir / "operator.pem").read_bytes())[0].extensions
 user = names.get_extension_for_class(x509.SubjectAlternativeName).value.get_values_for_type(x509.DNSName)[0].split(".")[0]
 token_dir.mkdir(mode=0o700, exist_ok=True)
@@ -227,7 +226,9 @@ for address in itertools.cycle(inventory["coordinators"]):
             for response in call("Updates.Watch", after=after, verdicts=True):
                 for update in response.updates:
                     handle(update)
-                after = response.read
+                if log_id not in (None, response.read.log_id):
+                    withdraw_tokens(lambda name: True)  # A recovery of the fleet has ended them.
+                after, log_id = response.read, response.read.log_id
                 if time.time() - reconciled < 2:
                     continue
                 if refresh_credentials():

@@ -348,7 +348,7 @@ async fn cluster_is_not_enrolled_again_while_its_deletion_is_pending() {
 
 #[tests::simulated(second_tier)]
 async fn watch_reports_verdicts_tasks_and_released_holds() {
-    let limited = LimitedFleet::start().await;
+    let mut limited = LimitedFleet::start().await;
     let (bot, principal) = automation(&limited.fleet, &["-l", LIMIT]).await;
     let mut client = UpdatesClient::new(principal.channel(limited.address()));
     let request = v1::WatchRequest { verdicts: true, ..Default::default() };
@@ -384,4 +384,13 @@ async fn watch_reports_verdicts_tasks_and_released_holds() {
     let _ = operate(&bot, &["backup", "release", &backup]).await.success();
     let _ = operate(&bot, &["cluster", "revoke", OWN]).await.success();
     expect(&["releasable true", "released 1", "revoked"]).await;
+
+    // The backups of a revoked cluster do not protect its successor.
+    limited.agents[0].process = None;
+    let token = cluster_token(&limited.fleet, &[OWN, "--again"]).await;
+    let _ = limited.agents[0].enroll(&token, &[]).await.success();
+    expect(&["not-resumed"]).await;
+    limited.agents[0].start().await;
+    let _ = limited.agents[0].backup().await.success();
+    expect(&["protected"]).await;
 }

@@ -21,7 +21,7 @@ async fn rotate(fleet: &BootstrappedFleet) {
     fleet.json(0, &arguments).await;
 }
 
-/// Waits until nobody but the users `left` depends on the previous CA.
+/// Waits until only `left` users or agents depend on the previous CA.
 async fn wait_for_renewals(fleet: &BootstrappedFleet, left: usize) {
     until_true("the certificates are renewed", async || {
         let status = fleet.json(0, &["fleet", "authority", "status"]).await;

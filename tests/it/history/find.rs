@@ -139,7 +139,17 @@ async fn find_gives_up_early_during_a_bucket_outage() {
     tests::wait::until_true("the bundles are in the bucket", is_settled).await;
     std::fs::rename(&bucket, directory.path().join("away")).unwrap();
     std::fs::write(&bucket, "no directory").unwrap();
+    let is_reported = async || {
+        fleet
+            .admin_cli()
+            .json(&["finding", "list"])
+            .await
+            .to_string()
+            .contains("bucket-unreachable")
+    };
+    tests::wait::until_true("the outage is reported", is_reported).await;
     let key = fleet.recovery_files();
     let found = fleet.admin_cli().run(&["find", "menu", "--recovery-key", tests::text(&key)]).await;
     assert!(found.exit != 0 && found.stdout.contains("skipped, because"), "{found:?}");
+    assert!(format!("{found:?}").contains("cannot reach the bucket, so"), "{found:?}");
 }

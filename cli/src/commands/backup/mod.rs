@@ -51,7 +51,7 @@ pub enum BackupCommand {
     Export(ExportArgs),
     /// Protect a backup from deletion until a date (requires the operator role)
     ///
-    /// Nobody can shorten or remove a hold, unless you pass --releasable. A hold also prevents deleting the
+    /// A hold cannot be shortened or removed, unless you pass --releasable. A hold also prevents deleting the
     /// backup's cluster.
     Hold(hold::HoldArgs),
     /// End a releasable hold that you placed

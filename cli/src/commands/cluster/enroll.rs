@@ -190,8 +190,8 @@ pub(super) async fn enroll(arguments: EnrollArgs, context: &Context) -> Result<(
     };
     let view = maker.issue(&wanted).await.map_err(|error| match error.code() {
         Code::AlreadyExists if !wanted.again => error.with_remedy(
-            "choose a different name, or pass --again to enroll a new agent for the existing \
-                 cluster",
+            "choose a different name, or pass --again as an admin to enroll a new agent for the \
+                 existing cluster",
         ),
         _ => error,
     })?;

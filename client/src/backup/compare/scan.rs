@@ -6,8 +6,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Mutex, PoisonError};
 
+use coordinator_core::finding_kinds::BUCKET_UNREACHABLE;
 use futures::{StreamExt, stream};
 use proto::v1;
+use proto::v1::fleet_client::FleetClient;
 use proto_types::{Code, LogTime, count};
 
 use crate::backup::store::reader::ClusterBackups;
@@ -53,6 +55,23 @@ impl Repository {
         report: impl Fn(&[ClusterAnswer<'c, T>]) -> V,
         mut on_cluster: impl FnMut(&dyn Fn() -> V) -> ControlFlow<()>,
     ) -> Result<Vec<ClusterAnswer<'c, T>>> {
+        if let Some(client) = self.client() {
+            // The reads would only fail after their retries, which take minutes.
+            let (kind, severity_min) =
+                (BUCKET_UNREACHABLE.name.to_owned(), v1::Severity::Critical.into());
+            let request =
+                v1::ListFindingsRequest { kind, severity_min, page_size: 1, ..Default::default() };
+            let listed =
+                rpc!(client, "listing findings", FleetClient::list_findings, request).await;
+            if listed
+                .is_ok_and(|it| it.findings.iter().any(|it| it.kind == BUCKET_UNREACHABLE.name))
+            {
+                client.observer().warn(
+                    "a coordinator cannot reach the bucket, so reading backups may be slow or fail; run \
+                     `strongroom status` for the cause",
+                );
+            }
+        }
         // Saving the pins for each cluster would take quadratic time.
         let heads = Mutex::new(self.heads()?);
         let save_pins =

@@ -90,7 +90,8 @@ impl Cluster {
         self.head.sequence.max(self.sequence_floor).next()
     }
 
-    /// Whether the cluster has had no backup since the fleet was restored or recovered.
+    /// Whether the cluster has had no backup since the fleet was restored or recovered, or since its
+    /// revocation ended.
     pub fn awaits_agent(&self) -> bool {
         self.sequence_floor.get() > 0 && self.head.sequence <= self.sequence_floor
     }

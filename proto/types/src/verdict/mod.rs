@@ -32,7 +32,7 @@ pub struct ClusterFacts<'a> {
     pub name: &'a str,
     pub registered: LogTime,
     pub is_revoked: bool,
-    /// Whether its agent has committed nothing since the fleet was recovered.
+    /// Whether its agent has committed nothing since a recovery or a revocation.
     pub awaits_agent: bool,
     /// Whether `backup now --cluster` works for this cluster.
     pub runs_tasks: bool,

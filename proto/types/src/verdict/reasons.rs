@@ -170,7 +170,7 @@ pub(super) fn list(
     }
 
     if cluster.awaits_agent && !cluster.is_revoked {
-        let message = "the agent has made no backup since the fleet was recovered";
+        let message = "the agent has made no backup since a recovery or a revocation";
         let help = format!(
             "if the agent is running, {back_up}. If it was lost, run `strongroom cluster enroll \
              {name} --again`, and install it again"

@@ -211,6 +211,13 @@ pub(crate) fn redeem(
             };
             newcomer.register_or_verify(state, context)?;
             let party = PrincipalId::Agent(*cluster);
+            // The name may now belong to another cluster, which the earlier backups do not protect.
+            if state.level >= AUTOMATION_LEVEL
+                && state.principal(&party).is_some_and(PrincipalRow::is_revoked)
+                && let Some(row) = state.clusters.get_mut(cluster).map(Arc::make_mut)
+            {
+                row.sequence_floor = row.sequence_floor.max(row.head.sequence);
+            }
             let generation =
                 start_generation(state, context.now, party, None, enrolled, command.ends);
             Outcome::Enrolled { cluster: Some(*cluster), generation }

@@ -1,6 +1,6 @@
 //! Holds, which protect a backup from deletion until a date.
 //!
-//! A backup has at most one fixed hold, which anyone can extend and nobody can shorten, and one
+//! A backup has at most one fixed hold, which can be extended but not shortened, and one
 //! releasable hold for each user. Holds expire by log time, and not while time is frozen.
 
 use proto_types::{ClusterId, LogTime};
