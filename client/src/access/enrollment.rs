@@ -85,7 +85,7 @@ pub async fn user(token: &EnrollToken, directory: &Path, env: &Env) -> Result<Us
         return Err(untrusted_response("a certificate for a different identity"));
     };
     // The enrollment is complete, and our own client does not need this.
-    let _ = trust_previous_root(token, directory, env).await;
+    let _ = trust_both_roots(token, directory, env).await;
     Ok(UserEnrollment {
         name,
         role: role.as_str().to_owned(),
@@ -95,9 +95,9 @@ pub async fn user(token: &EnrollToken, directory: &Path, env: &Env) -> Result<Us
     })
 }
 
-/// Adds the previous root to a new user's files during a CA rotation, if the coordinators present a
-/// chain that leads OpenSSL only to that root. It is removed when the rotation ends.
-async fn trust_previous_root(token: &EnrollToken, directory: &Path, env: &Env) -> Result<()> {
+/// Gives a new user the roots that standard TLS libraries need during a CA rotation: the new one, and
+/// the previous one if the coordinators' chain leads OpenSSL only to that.
+async fn trust_both_roots(token: &EnrollToken, directory: &Path, env: &Env) -> Result<()> {
     let files = crate::Config::load(directory)?.tls;
     let tls = files.load()?;
     if tls.certificate_metadata().authority == 0 {
@@ -106,8 +106,12 @@ async fn trust_previous_root(token: &EnrollToken, directory: &Path, env: &Env) -
     let (addresses, retries) = (token.coordinators.clone(), RetryPolicy::default());
     let client =
         FleetClient::of_fleet(env.clone(), addresses, &tls.client(), token.fleet, retries)?;
-    let previous =
-        proto::renewal::fetch_authorities(&client).await?.and_then(|mut it| it.former.pop());
+    let Some(mut history) = proto::renewal::fetch_authorities(&client).await? else {
+        return Ok(());
+    };
+    // The token may name the previous root.
+    proto::renewal::follow_authority(env, &files, &tls, &history).await?;
+    let previous = history.former.pop().filter(|it| !tls.trusted().contains(&it.certificate));
     if let Some(previous) = previous.filter(|it| {
         !it.ended && !it.link.is_empty() && proto::authority::needs_bridge(&it.certificate)
     }) {

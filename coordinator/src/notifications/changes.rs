@@ -146,6 +146,15 @@ pub(super) fn changed_verdicts(
         let is_new = reasons.first().is_some_and(|reason| reason.kind == NO_BACKUP)
             && state.backups(&cluster.id).next().is_none()
             && now.millis_since(cluster.registered) < FIRST_BACKUP_MS;
+        // After a revocation, an agent gets as long to resume as a new one.
+        let agent = state.principal(&PrincipalId::Agent(cluster.id));
+        if known.contains(&revoked)
+            && cluster.awaits_agent()
+            && agent
+                .is_some_and(|it| !it.is_revoked() && now.millis_since(it.since) < FIRST_BACKUP_MS)
+        {
+            continue;
+        }
         let is_protected = reasons.is_empty() && fleet_findings.is_empty();
         reasons.retain(|it| match is_revoked {
             true => it.kind == REVOKED,

@@ -117,19 +117,12 @@ impl ServiceContext {
             }
         };
         let newest = cluster.head.sequence;
-        let mut sequence =
-            if message.sequence == 0 { newest } else { Sequence::new(message.sequence) };
+        let sequence = if message.sequence == 0 { newest } else { Sequence::new(message.sequence) };
         let command = command(HoldBackup { cluster: cluster.id, sequence, until });
         match self.write(message.write_id.as_ref(), command).await? {
-            Outcome::BackupHeld { until } => {
+            Outcome::BackupHeld { until, sequence: held } => {
                 // The first attempt of a retried write may have found an older backup to be the newest.
-                if message.sequence == 0 {
-                    let state = self.view(false).await?.state;
-                    let holds = state
-                        .holds_of(&cluster.id)
-                        .filter(|(at, it)| *at <= newest && it.until == until);
-                    sequence = holds.last().map_or(sequence, |(at, _)| at);
-                }
+                let sequence = if held.get() == 0 { sequence } else { held };
                 Ok(v1::HoldPointResponse { sequence: sequence.get(), until_ms: until.as_millis() })
             }
             outcome => Err(super::unexpected(&outcome)),

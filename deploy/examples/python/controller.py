@@ -2,8 +2,9 @@
 
 Usage: controller.py INVENTORY USER_DIR TOKEN_DIR
 
-It writes NAME.token for each new cluster to TOKEN_DIR, reports when a cluster is protected, takes and holds a backup
-while a cluster is marked as upgrading, and revokes the clusters that are no longer listed. See docs/grpc.md.
+It writes NAME.token for each new cluster to TOKEN_DIR, which must have no other tokens. It reports when a cluster is
+protected, takes and holds a backup while a cluster is marked as upgrading, and revokes the clusters that are no longer
+listed. See docs/grpc.md.
 """
 import base64
 import contextlib
@@ -12,9 +13,10 @@ import itertools
 import json
 import os
 import pathlib
+import re
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Any
 
 import grpc
@@ -30,6 +32,7 @@ TOKEN_SECONDS, HOLD_SECONDS, RETRY_SECONDS = 24 * 3600, 14 * 24 * 3600, 60
 FINDING_SECONDS = 5  # An agent reports a loss just after the backup that shows it.
 inventory_path, user_dir, token_dir = map(pathlib.Path, sys.argv[1:])
 reported: dict[tuple[str, str], str] = {}
+token_expiries: dict[str, float] = {}
 tasks: dict[str, int] = {}  # The open task of each cluster that is about to be upgraded.
 results: dict[str, tuple[Any, float]] = {}  # The run of its last task, and when that ended.
 
@@ -111,15 +114,23 @@ def token_hash(secret: bytes) -> bytes:
     return hashlib.sha256(b"strongroom enrolment token v1\0" + bytes.fromhex(inventory["fleet_id"]) + secret).digest()
 
 
+def saved_secret(path: pathlib.Path) -> bytes | None:
+    found = path.is_file() and re.match(rb"strongroom-enroll-([\w-]{152})", path.read_bytes())
+    return base64.urlsafe_b64decode(found[1])[82:] if found else None
+
+
 def enroll(name: str, labels: dict[str, str]) -> None:
-    """Writes a token for the cluster's agent, unless a valid one exists."""
-    path = token_dir / f"{name}.token"
-    if path.exists() and time.time() - path.stat().st_mtime < TOKEN_SECONDS:
+    """Keeps a valid token for the cluster's agent in a file."""
+    if time.time() < token_expiries.get(name, 0):
         return
     if call("Fleet.GetStatus", brief=True).recovery_key_fingerprint.hex() != inventory["recovery_key_fingerprint"]:
         return report(name, "not enrolled, because the fleet's recovery key differs from the inventory's")
-    secret = os.urandom(32)
-    call("Enrolment.CreateEnrolToken", token_hash=token_hash(secret), cluster=name, labels=labels, ttl_ms=TOKEN_SECONDS * 1000)
+    # A saved token may have been handed out, so register it again. If it is refused or has expired, the next round replaces it.
+    path = token_dir / f"{name}.token"
+    secret = (name not in token_expiries and saved_secret(path)) or os.urandom(32)
+    token_expiries[name] = 0
+    created = call("Enrolment.CreateEnrolToken", token_hash=token_hash(secret), cluster=name, labels=labels, ttl_ms=TOKEN_SECONDS * 1000)
+    token_expiries[name] = created.expires_ms / 1000
     root = x509.load_pem_x509_certificates((user_dir / "ca.pem").read_bytes())[0].fingerprint(hashes.SHA256())
     addresses = [address.encode() for address in inventory["coordinators"]]
     token = b"\1\1" + bytes.fromhex(inventory["fleet_id"]) + root + bytes.fromhex(inventory["recovery_key_fingerprint"]) + secret
@@ -127,16 +138,6 @@ def enroll(name: str, labels: dict[str, str]) -> None:
     token += hashlib.sha256(b"strongroom enrolment token text v1\0" + token).digest()[:4]
     replace(path, b"strongroom-enroll-" + base64.urlsafe_b64encode(token).rstrip(b"=") + b"\n")
     report(name, f"waiting for an agent to enroll with {path}")
-
-
-def withdraw_tokens(is_unneeded: Callable[[str], bool]) -> None:
-    """Revokes and deletes the tokens of some clusters."""
-    for path in token_dir.glob("*.token"):
-        if is_unneeded(path.stem) and (text := path.read_bytes().strip()).startswith(b"strongroom-enroll-"):
-            secret = base64.urlsafe_b64decode(text.removeprefix(b"strongroom-enroll-") + b"==")[82:114]
-            with reporting_refusals(path.stem):
-                call("Enrolment.Revoke", token_hash=token_hash(secret)[:8])
-            path.unlink()
 
 
 def prepare_upgrade(name: str) -> None:
@@ -185,7 +186,12 @@ def reconcile_cluster(name: str, cluster: Any, held: list[int]) -> None:
 def reconcile() -> None:
     clusters = {cluster.name: cluster for cluster in rows("Fleet.ListClusters", "clusters")}
     holds = [hold for hold in rows("Acts.ListHolds", "holds") if hold.releasable and hold.by == user]
-    withdraw_tokens(lambda name: name in clusters or name not in inventory["clusters"])
+    for path in token_dir.glob("*.token"):
+        if (path.stem in clusters or path.stem not in inventory["clusters"]) and (secret := saved_secret(path)):
+            with reporting_refusals(path.stem):
+                call("Enrolment.Revoke", token_hash=token_hash(secret)[:8])
+            token_expiries.pop(path.stem, None)
+            path.unlink()
     for name in sorted(clusters.keys() | inventory["clusters"].keys()):
         with reporting_refusals(name):
             reconcile_cluster(name, clusters.get(name), [hold.sequence for hold in holds if hold.cluster == name])
@@ -227,11 +233,12 @@ for address in itertools.cycle(inventory["coordinators"]):
                 for update in response.updates:
                     handle(update)
                 if log_id not in (None, response.read.log_id):
-                    withdraw_tokens(lambda name: True)  # A recovery of the fleet has ended them.
+                    token_expiries.clear()  # A recovery of the fleet has ended the tokens.
                 after, log_id = response.read, response.read.log_id
                 if time.time() - reconciled < 2:
                     continue
                 if refresh_credentials():
+                    token_expiries.clear()  # The tokens may name the previous root.
                     break
                 try:
                     inventory = read_inventory()

@@ -313,6 +313,7 @@ async fn write_id_serves_only_retries_of_the_same_request() {
     for _ in 0..3 {
         hold(&admin, OWN).await.unwrap();
         label(2).await.unwrap();
+        limited.fleet.json(0, &["backup", "hold", "harbour@1", "--until", "9d"]).await;
         let _ = limited.agents[0].backup().await.success();
     }
     for reused in [hold(&admin, OTHER).await, hold(&limited.principal(), OWN).await, label(1).await]

@@ -191,6 +191,8 @@ async fn check_rotations(mut fleet: BootstrappedFleet) {
     fleet.json(0, &["cluster", "revoke", "harbour"]).await;
     let user = enroll_user(&fleet, "dashboard", "viewer", &[]).await;
     for round in 0..2 {
+        let invited =
+            fleet.json(0, &["user", "add", &format!("early-{round}"), "--role", "viewer"]).await;
         rotate(&fleet).await;
         wait_for_renewals(&fleet, 1).await;
         assert_eq!(
@@ -204,6 +206,9 @@ async fn check_rotations(mut fleet: BootstrappedFleet) {
         })
         .await;
         assert_eq!(standard_clients_connect(&fleet, &user).await, [true; 3], "both roots, {round}");
+        let early = fleet.directory().join(format!("early-{round}"));
+        let enroll = ["user", "enroll", invited["token"].as_str().unwrap(), "--dir", text(&early)];
+        let _ = Cli::without_user().run(&enroll).await.success();
         let late = enroll_user(&fleet, &format!("late-{round}"), "viewer", &[]).await;
         assert_eq!(standard_clients_connect(&fleet, &late).await, [true; 3], "a new user, {round}");
         fleet.json(0, &["user", "revoke", &format!("late-{round}")]).await;
@@ -218,6 +223,12 @@ async fn check_rotations(mut fleet: BootstrappedFleet) {
         })
         .await;
         assert_eq!(standard_clients_connect(&fleet, &user).await, [true; 3], "afterward, {round}");
+        assert_eq!(
+            standard_clients_connect(&fleet, &early).await,
+            [true; 3],
+            "an older token, {round}"
+        );
+        fleet.json(0, &["user", "revoke", &format!("early-{round}")]).await;
     }
 }
 

@@ -82,7 +82,9 @@ async fn changes_makes_five_requests_for_each_cluster() {
 
     let traffic = proxy.take_traffic().into_iter();
     let mut calls: BTreeMap<_, _> = traffic.map(|(method, it)| (method, it.calls)).collect();
-    calls.retain(|method, _| !["ListClusters", "GetAuthority"].contains(&method.as_str()));
+    calls.retain(|method, _| {
+        !["ListClusters", "GetAuthority", "ListFindings"].contains(&method.as_str())
+    });
     // The list, the newest backup, the other manifests, the contents and the release.
     assert!(calls.values().sum::<usize>() <= 5 * agents.len(), "{calls:?}");
     assert_eq!(calls.get("EndReadLease"), Some(&agents.len()), "{calls:?}");

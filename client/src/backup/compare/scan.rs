@@ -21,6 +21,8 @@ use crate::{Error, Result};
 /// Number of clusters read concurrently. With this many, each issues up to eight requests, and a
 /// coordinator accepts 128 from one user.
 const CLUSTERS_AT_ONCE: usize = 12;
+/// The interval at which a scan that is still running looks for an outage.
+const SLOW_SCAN: std::time::Duration = std::time::Duration::from_secs(3);
 
 /// The name of a cluster and its result, which is `None` if it has no backup yet.
 pub(super) type ClusterAnswer<'a, T> = (&'a str, Result<Option<T>>);
@@ -44,19 +46,11 @@ impl Repository {
         selector.select(all)
     }
 
-    /// Calls `read` with the backups of each cluster, back to `since`, and returns the answers in
-    /// name order. After each cluster, `on_cluster` gets a function that applies `report` to the
-    /// answers so far. If it breaks, the remaining clusters are skipped and this fails.
-    pub(super) async fn scan<'c, T, V>(
-        &self,
-        (clusters, since): (&'c [v1::Cluster], Option<LogTime>),
-        keys: &[BackupKey],
-        read: impl AsyncFn(&str, &ClusterBackups) -> Result<T>,
-        report: impl Fn(&[ClusterAnswer<'c, T>]) -> V,
-        mut on_cluster: impl FnMut(&dyn Fn() -> V) -> ControlFlow<()>,
-    ) -> Result<Vec<ClusterAnswer<'c, T>>> {
-        if let Some(client) = self.client() {
-            // The reads would only fail after their retries, which take minutes.
+    /// Warns once the bucket is reported as unreachable, because reads fail only after minutes of
+    /// retries. Never returns.
+    async fn warn_of_bucket_outage<T>(&self) -> T {
+        while let Some(client) = self.client() {
+            tokio::time::sleep(SLOW_SCAN).await;
             let (kind, severity_min) =
                 (BUCKET_UNREACHABLE.name.to_owned(), v1::Severity::Critical.into());
             let request =
@@ -70,8 +64,23 @@ impl Repository {
                     "a coordinator cannot reach the bucket, so reading backups may be slow or fail; run \
                      `strongroom status` for the cause",
                 );
+                break;
             }
         }
+        std::future::pending().await
+    }
+
+    /// Calls `read` with the backups of each cluster, back to `since`, and returns the answers in
+    /// name order. After each cluster, `on_cluster` gets a function that applies `report` to the
+    /// answers so far. If it breaks, the remaining clusters are skipped and this fails.
+    pub(super) async fn scan<'c, T, V>(
+        &self,
+        (clusters, since): (&'c [v1::Cluster], Option<LogTime>),
+        keys: &[BackupKey],
+        read: impl AsyncFn(&str, &ClusterBackups) -> Result<T>,
+        report: impl Fn(&[ClusterAnswer<'c, T>]) -> V,
+        mut on_cluster: impl FnMut(&dyn Fn() -> V) -> ControlFlow<()>,
+    ) -> Result<Vec<ClusterAnswer<'c, T>>> {
         // Saving the pins for each cluster would take quadratic time.
         let heads = Mutex::new(self.heads()?);
         let save_pins =
@@ -108,7 +117,10 @@ impl Repository {
             .map(|cluster| async move { (cluster.name.as_str(), answer(cluster).await) })
             .buffer_unordered(CLUSTERS_AT_ONCE);
         let mut answers: Vec<ClusterAnswer<'c, T>> = Vec::new();
-        while let Some(next) = reads.next().await {
+        let mut warning = std::pin::pin!(self.warn_of_bucket_outage());
+        while let Some(next) =
+            tokio::select! { biased; next = reads.next() => next, never = &mut warning => never }
+        {
             answers.insert(answers.partition_point(|(name, _)| *name < next.0), next);
             advance();
             let so_far = || {

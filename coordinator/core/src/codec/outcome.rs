@@ -90,7 +90,7 @@ wire_kinds! {
     56 => RecoveryRotated { generation: number },
     57 => LineageBegun { lineage: number, approved: flag },
     58 => KeysOrdered { kek: done, dek: left },
-    110 => BackupHeld { until: time_ms },
+    110 => BackupHeld { until: time_ms, sequence: number },
     120 => RetentionSet { change_id: index, withdrawn: number },
     121 => BackupsRemoved { removed: done },
     122 => AgentRecorded {},

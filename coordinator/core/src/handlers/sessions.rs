@@ -6,11 +6,11 @@
 
 use proto_types::SessionId;
 
-use super::access::cluster_limits::share_of;
+use super::access::cluster_limits::{automation_name, share_of};
 use super::context::ApplyContext;
 use crate::command::{ExpireSessions, Request};
 use crate::limits::{EXPIRED_MAX, SESSION_RESULTS_MAX, SESSIONS_MAX};
-use crate::model::{Field, Limit, Outcome, Refusal, check_limit};
+use crate::model::{AuditSender, Field, Limit, Outcome, Refusal, Session, check_limit};
 use crate::state::State;
 use crate::state::preconditions::require_unfrozen;
 use crate::state::query::is_idle;
@@ -32,11 +32,16 @@ pub(crate) fn execute_once(
             if outcome.refusal().is_some_and(|refusal| refusal.code().is_retryable()) {
                 return outcome;
             }
-            cache_result(state, context, (id, number), request.digest, &outcome);
+            cache_result(state, context, (id, number), request, &outcome);
             outcome
         }
         Err(refusal) => Outcome::Refused(refusal),
     }
+}
+
+/// Returns the sender, unless a coordinator has lent one of its sessions to the request.
+fn own_sender(request: &Request) -> Option<&AuditSender> {
+    request.sender.as_ref().filter(|_| request.digest != 0)
 }
 
 /// Returns the cached result, or `None` if the request has definitely not run.
@@ -44,7 +49,7 @@ fn cached_result(
     state: &mut State,
     context: &ApplyContext<'_>,
     (id, number): (SessionId, u64),
-    Request { digest, sender, .. }: &Request,
+    request: &Request,
 ) -> Result<Option<Outcome>, Refusal> {
     if number == 0 {
         return Err(Refusal::InvalidField { field: Field::RequestNumber });
@@ -58,7 +63,7 @@ fn cached_result(
         check_limit(
             Limit::Sessions,
             state.sessions.len() + 1,
-            share_of(SESSIONS_MAX, sender.as_ref()),
+            share_of(SESSIONS_MAX, own_sender(request)),
         )?;
         return Ok(None);
     };
@@ -66,7 +71,8 @@ fn cached_result(
     if number <= session.forgotten {
         return Err(Refusal::SessionExpired { session: id, number });
     }
-    if *digest != 0 && session.digests.get(&number).is_some_and(|first| first != digest) {
+    let digest = request.digest;
+    if digest != 0 && session.digests.get(&number).is_some_and(|first| *first != digest) {
         return Err(Refusal::InvalidField { field: Field::WriteIdReused });
     }
     Ok(session.results.get(&number).cloned())
@@ -76,13 +82,16 @@ fn cache_result(
     state: &mut State,
     context: &ApplyContext<'_>,
     (id, number): (SessionId, u64),
-    digest: u64,
+    request: &Request,
     outcome: &Outcome,
 ) {
-    let mut session = state.sessions.get(&id).cloned().unwrap_or_default();
+    let mut session = state.sessions.get(&id).cloned().unwrap_or_else(|| {
+        let automation = automation_name(own_sender(request)).unwrap_or_default().to_owned();
+        Session { automation, ..Session::default() }
+    });
     session.last_used = context.now;
     session.results.insert(number, outcome.clone());
-    session.digests.extend((digest != 0).then_some((number, digest)));
+    session.digests.extend((request.digest != 0).then_some((number, request.digest)));
     while session.results.len() > SESSION_RESULTS_MAX {
         let Some(oldest) = session.results.get_min().map(|(number, _)| *number) else { break };
         session.results.remove(&oldest);

@@ -281,6 +281,8 @@ pub enum Outcome {
     BackupHeld {
         /// The hold's expiry time, which may be later than requested.
         until: LogTime,
+        /// The backup, for the response to a retry. Zero below feature level 11.
+        sequence: Sequence,
     },
     /// The policy or label change took effect or is pending.
     RetentionSet {

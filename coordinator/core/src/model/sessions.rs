@@ -18,4 +18,6 @@ pub struct Session {
     pub results: OrdMap<u64, Outcome>,
     /// The known digests of the requests in `results`.
     pub digests: OrdMap<u64, u64>,
+    /// The automation user who began the session, which ends with its revocation. Otherwise empty.
+    pub automation: String,
 }

@@ -198,6 +198,7 @@ wire_messages! {
         uint64 forgotten = 3;
         list<WireResult> results = 4;
         repeated<uint64> digests = 5;
+        string automation = 6;
     }
 
     message WireResult for u64 => Outcome {

@@ -510,6 +510,9 @@ pub(crate) fn revoke(
                 }
             }
             state.personal_keys.remove(name);
+            for (id, _) in state.sessions.clone().iter().filter(|(_, it)| it.automation == *name) {
+                state.sessions.remove(id);
+            }
             state.end_tokens(|token| token.creator == *name);
             state.end_join_tokens(|token| token.ends_with(name));
         }

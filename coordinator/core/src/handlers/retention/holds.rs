@@ -3,12 +3,12 @@
 //! A backup has at most one fixed hold, which can be extended but not shortened, and one
 //! releasable hold for each user. Holds expire by log time, and not while time is frozen.
 
-use proto_types::{ClusterId, LogTime};
+use proto_types::{ClusterId, LogTime, Sequence};
 
 use crate::command::HoldBackup;
 use crate::handlers::context::ApplyContext;
 use crate::handlers::pending_queue::require_admin;
-use crate::levels::RETENTION_LEVEL;
+use crate::levels::{AUTOMATION_LEVEL, RETENTION_LEVEL};
 use crate::limits::{HOLD_MS_MAX, HOLDS_PER_CLUSTER_MAX};
 use crate::model::{
     AccessProblem, Actor, AuditSender, Field, Hold, Limit, Outcome, PrincipalId, PrincipalRow,
@@ -36,6 +36,8 @@ pub(crate) fn hold(
         _ => String::new(),
     };
     let now = context.now;
+    let named = if state.level >= AUTOMATION_LEVEL { sequence } else { Sequence::new(0) };
+    let held = |until| Outcome::BackupHeld { until, sequence: named };
     let hold = Hold { until, by, since: now, is_releasable };
     let key = hold.key(cluster, sequence);
     if is_releasable && until == LogTime::ZERO {
@@ -52,13 +54,13 @@ pub(crate) fn hold(
         if state.holds.len() == before.holds.len() {
             return Err(AccessProblem::NoOwnHold.into());
         }
-        return Ok(Outcome::BackupHeld { until });
+        return Ok(held(until));
     }
     if until <= now || until.millis_since(now) > HOLD_MS_MAX {
         return Err(Refusal::InvalidField { field: Field::HoldUntil });
     }
     if let Some(stands) = state.holds.get(&key).filter(|it| !is_releasable && it.until >= until) {
-        return Ok(Outcome::BackupHeld { until: stands.until });
+        return Ok(held(stands.until));
     }
     let last_backup = state.newest_backup(&cluster).map_or(now, |backup| backup.committed);
     let is_renewable = state.level >= RETENTION_LEVEL;
@@ -71,7 +73,7 @@ pub(crate) fn hold(
         check_limit(Limit::Holds, alike.count() + 1, HOLDS_PER_CLUSTER_MAX)?;
     }
     state.holds.insert(key, hold);
-    Ok(Outcome::BackupHeld { until })
+    Ok(held(until))
 }
 
 /// Rejects the operation while any backup of the cluster is held. A deletion is checked when it is

@@ -160,10 +160,18 @@ fn automation_cannot_use_up_the_sessions() {
             Some(AuditSender { actor: user("ann", role), certificate: None, via: NodeId::new(1) });
         let session = Some((proto_types::SessionId::from_bytes(number.to_be_bytes()), 1));
         let command = Command::RaiseLevel(RaiseLevel { to: AUTOMATION_LEVEL });
-        let request = Request { session, sender, ..world.request(command) };
+        let request = Request { session, sender, digest: 1, ..world.request(command) };
         coordinator_core::apply(&mut world.state, &request, &log).outcome.refusal().is_none()
     };
     let admitted = (1..).take_while(|number| is_admitted(UserRole::Automation, *number)).count();
     assert_eq!(admitted, coordinator_core::limits::SESSIONS_MAX / 2);
     assert!(is_admitted(UserRole::Viewer, u128::MAX));
+    let party = coordinator_core::PrincipalId::User("ann".into());
+    admin(&mut world, "bob", Command::RevokeParty(coordinator_core::RevokeParty { party }));
+    let session = Some((session(1), 1));
+    let actor = user("other", UserRole::Automation);
+    let sender = Some(AuditSender { actor, certificate: None, via: NodeId::new(1) });
+    let command = Command::RaiseLevel(RaiseLevel { to: AUTOMATION_LEVEL });
+    let request = Request { session, sender, digest: 1, ..world.request(command) };
+    assert_eq!(world.apply(&request).outcome.refusal(), None);
 }

@@ -405,7 +405,7 @@ pub(crate) fn outcomes() -> Vec<(String, Outcome)> {
         ("act_decided".to_owned(), Outcome::ChangeDecided { approved: true, due: time }),
         ("act_performed".to_owned(), Outcome::ChangePerformed),
         ("act_delay_set".to_owned(), Outcome::ChangeDelaySet { delay_ms: 9 }),
-        ("point_held".to_owned(), Outcome::BackupHeld { until: time }),
+        ("point_held".to_owned(), Outcome::BackupHeld { until: time, sequence: seq(0) }),
         ("retention_set".to_owned(), Outcome::RetentionSet { change_id: None, withdrawn: None }),
         (
             "retention_set-waits".to_owned(),

@@ -86,11 +86,14 @@ fn hold_only_extends_and_expires_by_log_time() {
     let mut world = world();
     let day = hold(&world, 1, DAY_MS);
     let until = LogTime::from_millis(world.now_ms + DAY_MS);
-    assert_eq!(run_as_admin(&mut world, "ann", day.clone()), Outcome::BackupHeld { until });
+    assert_eq!(
+        run_as_admin(&mut world, "ann", day.clone()),
+        Outcome::BackupHeld { until, sequence: seq(0) }
+    );
     let shorter = hold(&world, 1, HOUR_MS);
     assert_eq!(
         run_as_admin(&mut world, "bob", shorter),
-        Outcome::BackupHeld { until },
+        Outcome::BackupHeld { until, sequence: seq(0) },
         "a hold cannot be shortened"
     );
     let (_, held) = world.state.holds_of(&cluster(1)).next().unwrap();
