@@ -168,7 +168,13 @@ pub(super) fn changed_verdicts(
             reasons = evaluate(&fleet_findings).reasons;
         }
         let hashes = reasons.iter().filter(|_| state.level() >= LOSS_LEVEL);
-        let hashes: Vec<u64> = hashes.take(VERDICT_REASONS_MAX).map(hash).collect();
+        let mut hashes: Vec<u64> = hashes.take(VERDICT_REASONS_MAX).map(hash).collect();
+        // Each revocation is news, even if no round has seen the previous one end. An earlier
+        // release has reported those that are recorded without their generation.
+        if hashes == [revoked] && known != [revoked] {
+            let generation = agent.map(|it| it.least.to_string());
+            hashes.push(hash_of([Some(REVOKED), generation.as_deref(), None]));
+        }
         if reasons.is_empty() != queue.is_unprotected(&cluster.id) && hashes == known {
             continue;
         }

@@ -433,6 +433,15 @@ fn revocation_ends_all_alerts_except_for_losses() {
     assert_eq!(paged.page(), [["c0: the agent is revoked, so backups stopped"], ["c0: lost"]]);
     paged.0.raise(of("late"), Severity::Critical, "muted");
     assert_eq!(paged.page(), [vec![], vec!["c0: lost"]]);
+
+    // A new agent is revoked before the next round.
+    let party = PrincipalId::Agent(cluster(0));
+    let (generation, ends) = (1, LogTime::ZERO);
+    let renewal = coordinator_core::RecordCertificate { party: party.clone(), generation, ends };
+    paged.0.run(Command::RecordCertificate(renewal));
+    paged.0.run(Command::RevokeParty(RevokeParty { party }));
+    assert_eq!(paged.page()[0], ["c0: the agent is revoked, so backups stopped"]);
+    assert!(paged.page()[0].is_empty());
 }
 
 #[test]
