@@ -1,7 +1,7 @@
 //! Runs the manual's marked examples against the demo, and compares their output with the pages.
 //!
 //! An example is a `console` block that follows the line in [`MARKER`]. A command starts with `$ `,
-//! and the lines below it are its standard output and standard error. `...` stands for any number
+//! and the lines below it are its standard output and standard error. `...` matches any number
 //! of lines, or of words within a line. Spacing, times, IDs and sizes are not compared.
 //!
 //! All examples share one demo, so they must not create backups or depend on another page.

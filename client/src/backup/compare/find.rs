@@ -100,7 +100,7 @@ pub struct FoundItem {
 }
 
 impl FoundItem {
-    /// Returns the state of what was searched for. Unlike `state`, it is `text removed` if the item
+    /// Returns the state of the search result. Unlike `state`, it is `text removed` if the item
     /// exists, but no longer has the text of a search of contents.
     pub fn match_state(&self) -> &'static str {
         let has_ended = self.matches.iter().all(|it| it.ended.is_some());
