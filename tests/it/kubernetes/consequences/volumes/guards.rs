@@ -597,8 +597,32 @@ async fn kubernetes_volumes_outlast_any_response_of_flux() {
         assert_eq!(user.policies().await, "Delete");
         let fail = r#"flux patch helmrelease app --type merge -p '{"status": {"conditions": [{"type": "Ready", "status": "False", "reason": "HealthCheckFailed"}]}}'"#;
         user.script(&format!("{fail} --subresource status || {fail}; {rebind}")).await;
+        assert_eq!(user.policies().await, "Delete");
+        let fail = fail.replace("HealthCheckFailed", "UpgradeFailed");
+        user.script(&format!("{fail} --subresource status || {fail}; {rebind}")).await;
         assert_eq!(user.policies().await, "Retain");
         user.script("expose").await;
+
+        // Any object can make a release healthy, which matters only if another one waits for it.
+        user.script(
+            r#"kubectl create namespace cache; kubectl -n cache create service clusterip cache --tcp 80
+            echo '{apiVersion: helm.toolkit.fluxcd.io/v1, kind: HelmRelease, metadata: {name: cache}, spec: {targetNamespace: cache}}' | flux create -f - --validate=false
+            unready='{"status": {"conditions": [{"type": "Ready", "status": "False", "reason": "HealthCheckFailed"}]}}'
+            flux patch helmrelease cache --type merge -p "$unready" --subresource status || flux patch helmrelease cache --type merge -p "$unready"
+            backup"#,
+        )
+        .await;
+        let heal =
+            "kubectl -n cache delete service cache; restore --backup 3 service/cache -n cache";
+        user.script(heal).await;
+        assert_eq!(user.policies().await, "Delete");
+        let check = r#"flux patch helmrelease app --type merge -p '{"spec": {"healthChecks": [{"name": "cache", "namespace": "cache"}]}}'"#;
+        user.script(&format!("{check}; {heal}")).await;
+        assert_eq!(user.policies().await, "Delete");
+        let depend = r#"flux patch helmrelease app --type merge -p '{"spec": {"dependsOn": [{"name": "cache"}]}}'"#;
+        user.script(&format!("{depend}; {heal}")).await;
+        assert_eq!(user.policies().await, "Retain");
+        user.script("expose; flux delete helmrelease cache").await;
 
         // Flux has added a PVC since the values were deleted.
         user.script(r#"flux delete configmap values; make "$(disk added)"; manage added"#).await;
@@ -617,11 +641,11 @@ async fn kubernetes_volumes_outlast_any_response_of_flux() {
         assert_eq!(user.policies().await, "Retain");
 
         // The erased volume of a PVC that is not restored stays away.
-        user.script(&format!("await lacks pv {added}; restore --backup 3 --kind pv")).await;
+        user.script(&format!("await lacks pv {added}; restore --backup 4 --kind pv")).await;
         user.script(&format!("lacks pv {added}")).await;
 
         // With its PVC, it returns as in a new cluster, where Git may no longer have that PVC.
-        user.script("restore --backup 3 pvc/added -n $NS").await;
+        user.script("restore --backup 4 pvc/added -n $NS").await;
         let policy =
             format!("kubectl get pv {added} -o 'jsonpath={{..persistentVolumeReclaimPolicy}}'");
         assert_eq!(user.script(&policy).await, "Retain");

@@ -15,8 +15,9 @@ use proto_types::LogTime;
 use serde_json::Value;
 
 use self::relations::{
-    BACKED_UP_STATUS, RECONCILERS, awaited_by, deployed_namespaces, inputs_of, is_input,
-    is_reconciler, is_remote, manages, named_in, outputs_of, prunes, references_to,
+    BACKED_UP_STATUS, RECONCILERS, awaited_by, dependencies, deployed_namespaces, health_inputs,
+    inputs_of, is_input, is_reconciler, is_remote, manages, named_in, neighbors_of, outputs_of,
+    prunes, references_to, unmet_condition,
 };
 use super::join_names;
 use super::scaled_sets::{Scaling, WriteEffect, replicas};
@@ -197,6 +198,9 @@ impl Reconcilers {
     fn add_prerequisites(&mut self) {
         self.add_readers(|name, it| named_in(&it["spec"], name.namespace.as_deref()));
         self.add_readers(awaited_by);
+        let blocked = self.resources.iter().map(|it| (it.0.clone(), self.blocking_inputs(it)));
+        let blocked = BTreeMap::from_iter(blocked);
+        self.add_readers(|name, _| blocked[name].clone());
         // A reconciler can deploy the values or the source of another.
         for (name, resource) in &self.resources {
             let readers = outputs_of(resource).filter_map(|it| self.readers.get(&it));
@@ -205,6 +209,28 @@ impl Reconcilers {
                 self.readers.entry(own).or_default().extend(readers);
             }
         }
+    }
+
+    /// Returns the references to the objects that can make a resource's dependencies ready. The health of
+    /// a dependency can include that of the reconcilers that it deploys.
+    fn blocking_inputs(&self, (name, resource): (&ObjectName, &Value)) -> Vec<String> {
+        // A dependency is also briefly not ready during each reconciliation.
+        let is_waiting = unmet_condition(resource, "Ready").is_some();
+        let is_blocking = |it: &(&ObjectName, &Value)| {
+            unmet_condition(it.1, "Ready")
+                .is_some_and(|ready| is_waiting || ready["status"] == "False")
+        };
+        let (mut open, mut unready) = (dependencies(name, resource), BTreeMap::new());
+        while let Some(next) = open.pop() {
+            let Some(owner) = self.resources.get_key_value(&next).filter(is_blocking) else {
+                continue;
+            };
+            if unready.insert(owner.0, owner.1).is_none() {
+                let deployed = self.resources.iter().filter(|it| manages(owner, *it));
+                open.extend(deployed.map(|it| it.0.clone()).chain(dependencies(owner.0, owner.1)));
+            }
+        }
+        unready.into_iter().flat_map(|(name, resource)| health_inputs(name, resource)).collect()
     }
 
     /// Reads the objects through which the readers of `inputs` could delete volumes, and those in the
@@ -270,7 +296,10 @@ impl Reconcilers {
 
     /// Returns the reconcilers that read one of these objects, even through a source, and those that they deploy.
     fn affected_by(&self, inputs: &[&ObjectName]) -> Vec<(&ObjectName, &Value)> {
-        let (mut affected, mut open) = (BTreeMap::new(), inputs.to_vec());
+        let waiting = inputs.iter().filter_map(|it| self.readers.get(&neighbors_of(it))).flatten();
+        let mut affected =
+            BTreeMap::from_iter(waiting.filter_map(|it| self.resources.get_key_value(it)));
+        let mut open = Vec::from_iter(inputs.iter().chain(affected.keys()).copied());
         while let Some(input) = open.pop() {
             let readers = references_to(input).filter_map(|it| self.readers.get(&it));
             let readers = readers.flatten().filter_map(|it| self.resources.get_key_value(it));

@@ -1,9 +1,11 @@
 //! Describes what Flux and Argo CD read, deploy and prune. Performs no I/O.
 
+use std::collections::BTreeSet;
+
 use serde_json::Value;
 
 use crate::objects::json_fields::{elements, text};
-use crate::objects::name::ObjectName;
+use crate::objects::name::{KindName, ObjectName};
 use crate::restore::rules::helm_record;
 use crate::restore::rules::volume::is_protected;
 
@@ -30,6 +32,8 @@ const RELEASE: &str = "release";
 const ANY_KIND: &str = "*";
 /// The kind and the name in the reference to all prerequisites in a namespace, or outside any.
 const PREREQUISITES: (&str, &str) = ("prerequisites", "*");
+/// The same for all objects in a namespace.
+const OBJECTS: (&str, &str) = ("objects", "*");
 
 pub(super) fn is_reconciler(name: &ObjectName) -> bool {
     RECONCILERS.iter().any(|it| name.kind.is(it.0, it.1))
@@ -64,20 +68,65 @@ pub(super) fn is_prerequisite(name: &ObjectName) -> bool {
 pub(super) fn references_to(object: &ObjectName) -> impl Iterator<Item = String> {
     let (kind, name) = helm_record::revision_of(object)
         .map_or((&*object.kind.kind, &*object.name), |(release, _)| (RELEASE, release));
-    let other = if is_prerequisite(object) { PREREQUISITES } else { (ANY_KIND, &*object.name) };
-    [(kind, name), other].map(|it| reference(it.0, object.namespace.as_deref(), it.1)).into_iter()
+    let other = match is_prerequisite(object) {
+        true => Some(PREREQUISITES),
+        false => is_input(object).then_some((ANY_KIND, &*object.name)),
+    };
+    let all = [(kind, name)].into_iter().chain(other);
+    Vec::from_iter(all.map(|it| reference(it.0, object.namespace.as_deref(), it.1))).into_iter()
 }
 
-/// Returns the references to the prerequisites that a failing reconciler may be waiting for.
+/// Returns the reference to all objects in the namespace of this one.
+pub(super) fn neighbors_of(object: &ObjectName) -> String {
+    reference(OBJECTS.0, object.namespace.as_deref(), OBJECTS.1)
+}
+
+/// Returns a condition of a Flux resource, unless it is true.
+pub(super) fn unmet_condition<'r>(resource: &'r Value, name: &str) -> Option<&'r Value> {
+    let mut conditions = elements(&resource["status"]["conditions"]).iter();
+    conditions.find(|it| it["type"] == name && it["status"] != "True")
+}
+
+/// Returns the references to the objects that can make a reconciler's workloads healthy.
+pub(super) fn health_inputs(name: &ObjectName, reconciler: &Value) -> Vec<String> {
+    let checked = elements(&reconciler["spec"]["healthChecks"]).iter();
+    let checked = checked.filter_map(|it| it["namespace"].as_str());
+    let namespaces = BTreeSet::from_iter(deployed_namespaces((name, reconciler)).chain(checked));
+    let objects = namespaces.into_iter().map(|it| reference(OBJECTS.0, Some(it), OBJECTS.1));
+    objects.chain([reference(PREREQUISITES.0, None, PREREQUISITES.1)]).collect()
+}
+
+/// Returns the references to the objects that a reconciler may be waiting for before it prunes.
 pub(super) fn awaited_by(name: &ObjectName, reconciler: &Value) -> Vec<String> {
-    let status = &reconciler["status"];
-    let is_unready = |it: &Value| it["type"] == "Ready" && it["status"] != "True";
-    let is_failing = elements(&status["conditions"]).iter().any(is_unready)
-        || ["Failed", "Error"].contains(&text(&status["operationState"]["phase"]));
+    // Flux checks the health only after it has pruned, and is not ready while it repeats a check.
+    let is_checking = |ready: &Value| {
+        ready["reason"] == "HealthCheckFailed"
+            || ready["status"] == "Unknown" && unmet_condition(reconciler, "Healthy").is_some()
+    };
+    let is_failing = match text(&reconciler["status"]["operationState"]["phase"]) {
+        // Argo CD checks the health between sync waves.
+        "Running" => return health_inputs(name, reconciler),
+        "Failed" | "Error" => true,
+        _ => unmet_condition(reconciler, "Ready").is_some_and(|it| !is_checking(it)),
+    };
     let scopes = deployed_namespaces((name, reconciler)).map(Some);
     let scopes = scopes.chain([name.namespace.as_deref(), None]);
     let scopes = scopes.filter(|_| is_failing && is_reconciler(name));
     scopes.map(|it| reference(PREREQUISITES.0, it, PREREQUISITES.1)).collect()
+}
+
+/// Returns the resources that must be ready before Flux reconciles this one.
+pub(super) fn dependencies(name: &ObjectName, reconciler: &Value) -> Vec<ObjectName> {
+    let dependency = |it: &Value| {
+        // Only the dependencies of a ResourceSet have a kind.
+        let other = RECONCILERS.iter().find(|kind| it["kind"] == kind.1);
+        ObjectName {
+            kind: other.map_or_else(|| name.kind.clone(), |kind| KindName::new(kind.0, kind.1)),
+            namespace: it["namespace"].as_str().or(name.namespace.as_deref()).map(str::to_owned),
+            name: text(&it["name"]).to_owned(),
+        }
+    };
+    elements(&reconciler["spec"]["dependsOn"]).iter().map(dependency).collect()
 }
 
 /// Returns the references to everything that a spec names, such as credentials and dependencies.

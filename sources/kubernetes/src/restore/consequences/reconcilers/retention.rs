@@ -175,17 +175,17 @@ async fn after_writes(
     let deleted = plan.deletions.iter().filter(|it| is_component(&it.live.value()));
     let components = Vec::from_iter(components.chain(deleted.map(|it| &it.name)));
     let changed = written().map(|it| &it.name).chain(plan.deletions.iter().map(|it| &it.name));
-    let inputs = Vec::from_iter(
-        changed.filter(|it| is_input(it) || is_prerequisite(it)).chain(components.iter().copied()),
-    );
+    let changed = Vec::from_iter(changed);
+    let inputs = changed.iter().copied().filter(|it| is_input(it) || is_prerequisite(it));
+    let inputs = Vec::from_iter(inputs.chain(components.iter().copied()));
     let adopted = Vec::from_iter(written().filter(|it| is_adopted(it)).map(|it| &it.name));
-    let mut found = Reconcilers::read(reader, &[&inputs[..], &adopted[..]].concat()).await;
+    let mut found = Reconcilers::read(reader, &changed).await;
     let unknown = scopes(if found.is_partial { &inputs } else { &[] });
     let handed_over = scopes(&adopted);
     let selected = plan.objects.iter().filter(|_| is_awaited).map(|it| &it.name);
     let selected = scopes(&Vec::from_iter(selected));
     found.add_prerequisites();
-    let triggers = inputs
+    let triggers = changed
         .iter()
         .filter(|it| components.contains(it) || !found.affected_by(&[**it]).is_empty());
     let triggers = BTreeSet::from_iter(triggers.chain(&adopted).map(|it| (*it).clone()));
