@@ -41,9 +41,17 @@ impl LayeredItems {
 
     /// Iterates over all items in key order.
     pub fn iter(&self) -> impl Iterator<Item = &Item> {
+        self.merge(&self.base, &self.own)
+    }
+
+    /// Iterates over the items of one source in key order.
+    pub fn of_source(&self, source: &str) -> impl Iterator<Item = &Item> {
+        self.merge(of_source(&self.base, source), of_source(&self.own, source))
+    }
+
+    fn merge<'i>(&'i self, base: &'i [Item], own: &'i [Item]) -> impl Iterator<Item = &'i Item> {
         let stays = |item: &&Item| self.removed.binary_search(&item.key).is_err();
-        merge_join(self.base.iter().filter(stays), self.own.iter())
-            .filter_map(|(of, own)| own.or(of))
+        merge_join(base.iter().filter(stays), own.iter()).filter_map(|(of, own)| own.or(of))
     }
 
     pub fn len(&self) -> usize {
@@ -81,6 +89,12 @@ impl LayeredItems {
 /// Finds an item by key in a sorted list.
 pub fn find<'i>(items: &'i [Item], key: &ItemKey) -> Option<&'i Item> {
     items.binary_search_by(|item| item.key.cmp(key)).ok().map(|place| &items[place])
+}
+
+/// Returns the items of one source in a sorted list.
+pub fn of_source<'i>(items: &'i [Item], source: &str) -> &'i [Item] {
+    let rest = &items[items.partition_point(|item| item.key.source.as_str() < source)..];
+    &rest[..rest.partition_point(|item| item.key.source == source)]
 }
 
 /// Merge-joins two sorted lists by key.

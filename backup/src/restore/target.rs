@@ -6,7 +6,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use bundle::{Item, Keyring};
+use bundle::{Item, ItemKey, Keyring};
 use futures::future::LocalBoxFuture;
 use proto::env::BoxFuture;
 
@@ -162,13 +162,13 @@ pub trait TargetRestore {
         Box::pin(async { Ok(()) })
     }
     /// Takes the last values of these planned items from a later backup, in which they are soft-deleted.
-    /// Skips those that it has under another name.
+    /// Skips those that it has under another name. Returns the items whose paths it has reused for others.
     fn take_last_values<'a>(
         &'a mut self,
         _later: &'a OpenedBackup,
         _items: &'a [&'a Item],
-    ) -> RestoreStep<'a, ()> {
-        Box::pin(async { Ok(()) })
+    ) -> RestoreStep<'a, Vec<ItemKey>> {
+        Box::pin(async { Ok(Vec::new()) })
     }
     /// Returns whether the plan stores the backup's keys for the cluster's agent.
     fn restores_cluster_keys(&self) -> bool {

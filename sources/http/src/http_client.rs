@@ -136,6 +136,8 @@ pub(crate) fn url(address: &str) -> Result<Url, ServerError> {
 pub struct ServerResponse {
     address: String,
     pub status: StatusCode,
+    /// The target of a redirect.
+    pub location: Option<Url>,
     pub body: Zeroizing<Vec<u8>>,
 }
 
@@ -318,11 +320,14 @@ impl ServerClient {
 
     async fn answer(&self, response: Response) -> Result<ServerResponse, ServerError> {
         let status = response.status();
+        let location = response.headers().get(http::header::LOCATION);
+        let location = location.and_then(|value| value.to_str().ok()?.parse().ok());
         let body =
             response.bytes().await.map_err(|error| unreachable_error(&self.endpoint, &error))?;
         Ok(ServerResponse {
             address: self.address().to_owned(),
             status,
+            location,
             body: Zeroizing::new(body.into()),
         })
     }

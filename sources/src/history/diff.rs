@@ -4,14 +4,17 @@ use std::collections::BTreeMap;
 
 use backup::diff::{ContentComparison, RenderedChange};
 use backup::history::item_comparison::have_same_keys;
-use backup::history::items::find;
+use backup::history::items::{find, of_source};
 use backup::history::{HistoryItemFilter, HistoryReader, ItemPair};
 use backup::inspect::ItemListing;
 use backup::opened::{BackupReadError, OpenedBackup};
 use bundle::Item;
 use serde::Serialize;
 
-use crate::history::{BackupComparison, ComparedBackup, DiffDetail, context_items, render_changes};
+use crate::history::{
+    BackupComparison, ComparedBackup, DiffDetail, context_items, is_snapshot_entry, is_undecrypted,
+    render_changes,
+};
 
 /// An item that differs between two backups.
 #[derive(Debug, Clone, Serialize)]
@@ -44,7 +47,8 @@ pub struct BackupDiff {
 /// Compares the selected items of two backups.
 ///
 /// Between two clusters, or across a key loss, this fetches the contents of all items with equal
-/// sizes. If two clusters have one source each, the source names are ignored.
+/// sizes. If two clusters have one source each, the source names are ignored. Items inside a snapshot that
+/// either backup could not decrypt are not compared.
 #[proto::boxed]
 pub async fn diff(
     backups: [&OpenedBackup; 2],
@@ -55,11 +59,19 @@ pub async fn diff(
     let is_one_cluster = old.info().cluster == new.info().cluster;
     let are_one_source =
         !is_one_cluster && backups.iter().all(|of| of.manifest().source_statuses.len() == 1);
+    let mut hidden = Vec::new();
+    for manifest in backups.map(OpenedBackup::manifest) {
+        let sources = manifest.source_statuses.iter().map(|status| status.source.as_str());
+        let sources = sources.filter(|it| is_undecrypted(of_source(&manifest.items, it).iter()));
+        hidden.extend(sources.map(|source| if are_one_source { "" } else { source }));
+    }
     let mut both: BTreeMap<(&str, &[u8]), [Option<&Item>; 2]> = BTreeMap::new();
     for (side, backup) in backups.into_iter().enumerate() {
         for item in &backup.manifest().items {
             let source = if are_one_source { "" } else { &item.key.source };
-            both.entry((source, &item.key.path)).or_default()[side] = Some(item);
+            if !is_snapshot_entry(item) || !hidden.contains(&source) {
+                both.entry((source, &item.key.path)).or_default()[side] = Some(item);
+            }
         }
     }
     let has_same_keys = have_same_keys(old.info(), new.info());

@@ -12,10 +12,13 @@ mod timeline;
 
 use std::ops::ControlFlow;
 
-use backup::history::{BackupItems, HistoryItemFilter, HistoryReader, UnreadBackups, walk};
+use backup::history::{
+    BackupItems, HistoryItemFilter, HistoryReader, LayeredItems, UnreadBackups, walk,
+};
 use backup::opened::BackupReadError;
 use backup::progress::Progress;
 use backup::store::BackupInfo;
+use bundle::{Item, ItemKind, SourceStatus};
 use proto_types::LogTime;
 
 pub use diff::{BackupDiff, ChangedItem, diff};
@@ -25,8 +28,10 @@ pub use name_search::NameSearch;
 pub(crate) use render::CONTEXT_BYTES_MAX;
 use render::context_items;
 pub use render::{BackupComparison, ComparedBackup, DiffDetail, TEXT_BYTES_MAX, render_changes};
+pub use source_vault::{is_undecrypted, shows_decryption};
 pub use timeline::{
-    BackupMetadata, ItemVersionRun, RestoreCandidate, RestoreCandidateIndex, Timeline, TimelineStep,
+    BackupMetadata, ItemVersionRun, RestoreCandidate, RestoreCandidateIndex, Timeline,
+    TimelineStep, UndecryptedPeriod,
 };
 
 // The released name.
@@ -51,4 +56,16 @@ pub async fn timeline(
     // Apply the filter only to changed items, rather than to every item of every full manifest.
     let unread = walk(reader, backups, None, progress, see).await?;
     Ok((timeline, unread))
+}
+
+/// Returns the sources of a backup whose snapshots the agent could not decrypt. The backup says nothing
+/// about the items inside them.
+pub fn undecrypted_sources(statuses: &[SourceStatus], items: &LayeredItems) -> Vec<String> {
+    let sources = statuses.iter().map(|status| &status.source);
+    sources.filter(|source| is_undecrypted(items.of_source(source))).cloned().collect()
+}
+
+/// Returns whether an item describes something inside a snapshot.
+fn is_snapshot_entry(item: &Item) -> bool {
+    item.kind == ItemKind::Record && !item.key.path.is_empty()
 }

@@ -3,7 +3,7 @@
 use backup::history::{BackupItems, ItemChangeKind, LayeredItems, everything};
 use backup::store::BackupInfo;
 use backup::testing::{info, item};
-use bundle::{Completeness, Item, ItemKind, SourceStatus};
+use bundle::{Completeness, Item, ItemKind, SourceStatus, Xattr};
 use proto_types::{BundleId, LogTime};
 
 use crate::history::{RestoreCandidate, Timeline};
@@ -146,4 +146,45 @@ fn history_never_suggests_backup_with_failed_source() {
             RestoreCandidate::Complete(5)
         ]
     );
+}
+
+/// Builds a backup of a Vault with these values of its secrets, or an undecrypted one.
+fn vault_seen(number: u8, values: Option<[Option<u8>; 2]>) -> BackupItems {
+    let record = |path: &str, about: String| Item {
+        xattrs: vec![Xattr { name: "about".into(), value: about.into() }],
+        content: Vec::new(),
+        ..item("vault", path, ItemKind::Record, 0)
+    };
+    let mut items = vec![record("", "Vault, opened by 3 of 5 unseal keys".to_owned())];
+    for (path, value) in ["kv/a", "kv/b"].into_iter().zip(values.into_iter().flatten()) {
+        items.extend(value.map(|value| record(path, value.to_string())));
+    }
+    items.extend(values.map(|_| record("sys/", String::new())));
+    let status = SourceStatus { source: "vault".to_owned(), state: Completeness::Complete };
+    BackupItems {
+        items: LayeredItems::full(items),
+        source_statuses: vec![status],
+        ..seen(number, None)
+    }
+}
+
+#[test]
+fn undecrypted_backups_do_not_change_the_versions_of_secrets() {
+    let versions = |timeline: Timeline| {
+        let number = |place: usize| timeline.backups[place].info.sequence;
+        let runs = timeline.version_runs().into_values().flatten();
+        let runs = runs.filter(|run| !run.item.key.path.is_empty());
+        Vec::from_iter(
+            runs.map(|it| (it.item.clone(), it.change, number(it.first), number(it.last))),
+        )
+    };
+    let states = [None, Some([None, Some(1)]), Some([Some(1), Some(1)]), Some([Some(2), None])];
+    // Every sequence of six states.
+    for case in 0..states.len().pow(6) {
+        let backups = (0..6).map(|at| (at + 1, states[case / 4usize.pow(at.into()) % 4]));
+        let all = timeline_of(backups.clone().map(|(number, it)| vault_seen(number, it)));
+        let decrypted = backups.filter(|it| it.1.is_some());
+        let decrypted = timeline_of(decrypted.map(|(number, it)| vault_seen(number, it)));
+        assert_eq!(versions(all), versions(decrypted), "case {case}");
+    }
 }

@@ -2,6 +2,7 @@
 //! the sequence. Performs no I/O.
 
 use std::collections::{BTreeMap, HashMap};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use backup::history::item_comparison::have_same_keys;
@@ -11,7 +12,7 @@ use backup::store::BackupInfo;
 use bundle::{Completeness, Item, ItemKey, SourceMetadata, SourceStatus};
 use proto_types::{BundleId, LogTime};
 
-use super::context_items;
+use super::{context_items, is_snapshot_entry, undecrypted_sources};
 
 /// A backup's metadata, without its items.
 #[derive(Debug, Clone)]
@@ -21,12 +22,19 @@ pub struct BackupMetadata {
     /// The status of each source, according to the manifest.
     pub source_statuses: Vec<SourceStatus>,
     predecessor: Option<BundleId>,
+    /// The result of [`undecrypted_sources`].
+    undecrypted: Vec<String>,
 }
 
 impl BackupMetadata {
     /// Returns whether the backup has its own manifest, which names `manifest` as its predecessor.
     fn comes_after(&self, manifest: BundleId) -> bool {
         !self.info.is_unchanged() && self.predecessor == Some(manifest)
+    }
+
+    /// Returns whether the backup would not list the item, because its snapshot was not decrypted.
+    pub fn hides(&self, item: &Item) -> bool {
+        is_snapshot_entry(item) && self.undecrypted.contains(&item.key.source)
     }
 
     /// Returns the status of a source.
@@ -41,8 +49,10 @@ impl BackupMetadata {
 /// The changes between two consecutive backups that were read.
 #[derive(Debug, Clone)]
 pub struct TimelineStep {
-    /// Index of the newer backup. The older one has the next index.
+    /// Index of the newer backup.
     pub newer: usize,
+    /// Index of the older backup. It is the next one, unless backups in between hide the items.
+    pub older: usize,
     /// The differing items, in key order.
     pub pairs: Vec<ItemPair>,
     /// Context items from the older and the newer backup, which rendering needs.
@@ -56,13 +66,21 @@ pub struct ItemVersionRun<'t> {
     pub change: ItemChangeKind,
     /// Index of the run's first backup among those that were read.
     pub first: usize,
-    /// Index of the run's last backup.
+    /// Index of the run's last backup that does not hide the item.
     pub last: usize,
     /// The item in these backups, or its previous state if they lack it.
     pub item: &'t Item,
     /// Indexes of the step and of the pair within it. `None` if the run starts in the oldest
     /// backup.
     pub pair: Option<(usize, usize)>,
+}
+
+/// Consecutive backups in which the agent could not decrypt the snapshot of a source.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct UndecryptedPeriod<'t> {
+    pub source: &'t str,
+    /// The indexes of the backups.
+    pub places: RangeInclusive<usize>,
 }
 
 /// A cluster's change history. Memory use grows with the number of changes and backups, and only
@@ -75,6 +93,8 @@ pub struct Timeline {
     /// The metadata of the sources, each time that it changed, newest first.
     pub metadata: Vec<Arc<SourceMetadata>>,
     oldest: LayeredItems,
+    /// For each source that is undecrypted in the oldest backup, the first backup that lists its items.
+    listed_later: BTreeMap<String, (usize, LayeredItems)>,
     wanted: HistoryItemFilter,
 }
 
@@ -86,6 +106,7 @@ impl Timeline {
             steps: Vec::new(),
             metadata: Vec::new(),
             oldest: LayeredItems::default(),
+            listed_later: BTreeMap::new(),
             wanted,
         }
     }
@@ -98,20 +119,77 @@ impl Timeline {
         if self.metadata.last() != Some(&metadata) {
             self.metadata.push(metadata);
         }
-        if let Some(newer) = self.backups.last() {
-            let has_same_keys = have_same_keys(&info, &newer.info);
-            let candidates = items.candidates(&self.oldest);
-            let pairs: Vec<ItemPair> = candidates
-                .filter_map(|both| ItemPair::of(both, has_same_keys, &*self.wanted))
-                .collect();
-            if !pairs.is_empty() {
-                let beside =
-                    [&items, &self.oldest].map(|of| context_items(&pairs, |key| of.get(key)));
-                self.steps.push(TimelineStep { newer: self.backups.len() - 1, pairs, beside });
+        let undecrypted = undecrypted_sources(&source_statuses, &items);
+        self.backups.push(BackupMetadata { info, source_statuses, predecessor, undecrypted });
+        let newer_items = std::mem::replace(&mut self.oldest, items);
+        let [.., newer, older] = &self.backups[..] else { return };
+        let place = self.backups.len() - 2;
+        let step = self.step_to(place, &newer_items, |item| !newer.hides(item));
+        self.steps.extend(step);
+        for source in older.undecrypted.iter().filter(|it| !newer.undecrypted.contains(it)) {
+            self.listed_later.insert(source.clone(), (place, newer_items.clone()));
+        }
+        // The items that seemed to appear after an undecrypted period can now be compared.
+        let is_listed = |source: &String, _: &mut _| !older.undecrypted.contains(source);
+        for (source, (place, items)) in Vec::from_iter(self.listed_later.extract_if(.., is_listed))
+        {
+            self.remove_entries(&source, place);
+            let is_own = |item: &Item| is_snapshot_entry(item) && item.key.source == source;
+            if let Some(step) = self.step_to(place, &items, is_own) {
+                self.steps.insert(self.steps.partition_point(|it| it.newer <= place), step);
             }
         }
-        self.backups.push(BackupMetadata { info, source_statuses, predecessor });
-        self.oldest = items;
+    }
+
+    /// Returns the changes of the `compared` items from the oldest backup to a newer one, if it has any.
+    fn step_to(
+        &self,
+        newer: usize,
+        items: &LayeredItems,
+        compared: impl Fn(&Item) -> bool,
+    ) -> Option<TimelineStep> {
+        let older = self.backups.len() - 1;
+        let has_same_keys = have_same_keys(&self.backups[older].info, &self.backups[newer].info);
+        let wanted = |item: &Item| compared(item) && (self.wanted)(item);
+        let candidates = self.oldest.candidates(items);
+        let pairs = Vec::from_iter(
+            candidates.filter_map(|both| ItemPair::of(both, has_same_keys, &wanted)),
+        );
+        (!pairs.is_empty()).then(|| {
+            let beside = [&self.oldest, items].map(|of| context_items(&pairs, |key| of.get(key)));
+            TimelineStep { newer, older, pairs, beside }
+        })
+    }
+
+    /// Removes the changes that a backup shows inside the snapshot of a source.
+    fn remove_entries(&mut self, source: &str, place: usize) {
+        for step in self.steps.iter_mut().filter(|step| step.newer == place) {
+            step.pairs.retain(|it| !is_snapshot_entry(&it.item) || it.item.key.source != source);
+        }
+        self.steps.retain(|step| !step.pairs.is_empty());
+    }
+
+    /// Returns the undecrypted periods, newest first.
+    pub fn undecrypted_periods(&self) -> Vec<UndecryptedPeriod<'_>> {
+        let mut periods: Vec<UndecryptedPeriod<'_>> = Vec::new();
+        for (place, backup) in self.backups.iter().enumerate() {
+            for source in &backup.undecrypted {
+                let own = periods.iter_mut().rfind(|it| it.source == source);
+                match own.filter(|it| it.places.end() + 1 == place) {
+                    Some(period) => period.places = *period.places.start()..=place,
+                    None => periods.push(UndecryptedPeriod { source, places: place..=place }),
+                }
+            }
+        }
+        periods
+    }
+
+    /// Returns the undecrypted period that directly follows a run, and so may have a later version.
+    pub fn undecrypted_after<'t>(&self, run: &ItemVersionRun<'t>) -> Option<UndecryptedPeriod<'t>> {
+        let later = self.backups[..run.last].iter().rev();
+        let number = later.take_while(|backup| backup.hides(run.item)).count();
+        let source = &run.item.key.source;
+        (number > 0).then(|| UndecryptedPeriod { source, places: run.last - number..=run.last - 1 })
     }
 
     /// Returns whether a missing backup may have been the first with this backup's content. That is
@@ -143,8 +221,12 @@ impl Timeline {
         at >= since && until.is_none_or(is_early)
     }
 
-    /// Drops the steps outside the time range. Item runs are no longer meaningful afterward.
+    /// Drops the steps outside the time range, and the items that only seem new because the backups before
+    /// hide them. Item runs are no longer meaningful afterward.
     pub fn keep_within(&mut self, since: LogTime, until: Option<LogTime>) {
+        for (source, (place, _)) in std::mem::take(&mut self.listed_later) {
+            self.remove_entries(&source, place);
+        }
         let mut steps = std::mem::take(&mut self.steps);
         steps.retain(|step| self.is_within(step.newer, since, until));
         self.steps = steps;
@@ -163,6 +245,7 @@ impl Timeline {
         for (change, first, item, pair) in of_steps.chain(existing) {
             let stretches = all.entry(&item.key).or_default();
             let last = stretches.last().map_or(0, |newer| newer.first + 1);
+            let last = (last..first).find(|at| !self.backups[*at].hides(item)).unwrap_or(first);
             stretches.push(ItemVersionRun { change, first, last, item, pair });
         }
         all
@@ -222,8 +305,9 @@ impl<'t> RestoreCandidateIndex<'t> {
     pub fn of(&self, version_run: &ItemVersionRun<'_>) -> RestoreCandidate<'t> {
         let source = version_run.item.key.source.as_str();
         let newest = |places: &Vec<usize>| {
-            let found = places.get(places.partition_point(|place| *place < version_run.last));
-            found.copied().filter(|place| *place <= version_run.first)
+            let older = &places[places.partition_point(|place| *place < version_run.last)..];
+            let mut within = older.iter().copied().take_while(|place| *place <= version_run.first);
+            within.find(|place| !self.backups[*place].hides(version_run.item))
         };
         let best = self.places.get(source).and_then(|places| places.iter().find_map(newest));
         let place = best.unwrap_or(version_run.last);

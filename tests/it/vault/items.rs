@@ -552,67 +552,35 @@ async fn vault_renamed_group_is_not_restored_under_its_old_name() {
 }
 
 #[tests::second_tier]
-async fn vault_soft_deleted_secret_gets_its_last_value() {
-    let name = "vault_soft_deleted_secret_gets_its_last_value";
+async fn vault_restored_memberships_follow_renamed_groups_and_members() {
+    let name = "vault_restored_memberships_follow_renamed_groups_and_members";
     let Some((vault, _fleet, agent)) = crate::vault::backup::start_vault(name).await else {
         return;
     };
-    let put = async |value: &str| {
-        for path in ["secret/app/db", "secret/app/key"] {
-            vault.put(path, json!({"is": value})).await;
-        }
-    };
-    put("old").await;
-    back_up_complete(&agent).await;
-    put("last").await;
-    vault.call("DELETE", "secret/data/app/db", Value::Null).await;
-    vault.call("POST", "secret/destroy/app/key", json!({"versions": [2]})).await;
-    back_up_complete(&agent).await;
+    let post = async |path: &str, body| vault.call("POST", path, body).await["data"].take();
+    let get = async |path: &str| vault.call("GET", path, Value::Null).await["data"].take();
+    let [ana, bob] = ["identity/entity/name/ana", "identity/entity/name/bob"];
+    let [devs, ops] = ["identity/group/name/devs", "identity/group/name/ops"];
+    for (entity, group) in [(ana, devs), (bob, ops)] {
+        let id = post(entity, json!({"disabled": false})).await["id"].take();
+        post(group, json!({"member_entity_ids": [id]})).await;
+    }
+    let backup = back_up_complete(&agent).await;
+    for (kind, renamed, deleted) in [("group", devs, ana), ("entity", bob, ops)] {
+        let id = get(renamed).await["id"].take();
+        let path = format!("identity/{kind}/id/{}", id.as_str().expect("an ID"));
+        post(&path, json!({"name": "new"})).await;
+        vault.call("DELETE", deleted, Value::Null).await;
+    }
 
-    let words = ["restore", agent.cluster.as_str(), "--to-vault", "--include", "secret/app"];
-    for form in [&["--at", "before-deletion"][..], &["--deleted", "--since", "1h"]] {
-        let report = run_with_kek(&agent, &[&words[..], form].concat()).await.success().json();
-        assert_eq!(vault.get("secret/app/db").await["is"], "last", "{report}");
-        assert_eq!(vault.get("secret/app/key").await["is"], "old", "{report}");
-        assert!(report["warnings"].to_string().contains("destroyed: secret/app/key"), "{report}");
-        // The second form has only the backups to go by.
-        for path in ["secret/metadata/app/db", "secret/metadata/app/key"] {
-            vault.call("DELETE", path, Value::Null).await;
-        }
+    let selection = ["--to-vault", "--include", ana, "--include", ops];
+    let report = restore(&agent, backup, &selection).await.success().json();
+    assert!(!report["warnings"].to_string().contains("missing groups"), "{report}");
+    for (entity, group) in [(ana, "identity/group/name/new"), ("identity/entity/name/new", ops)] {
+        assert_eq!(get(group).await["member_entity_ids"], json!([get(entity).await["id"]]));
     }
-}
-
-#[tests::second_tier]
-async fn vault_secret_that_reuses_a_version_number_gets_its_last_value() {
-    let name = "vault_secret_that_reuses_a_version_number_gets_its_last_value";
-    let Some((vault, _fleet, agent)) = crate::vault::backup::start_vault(name).await else {
-        return;
-    };
-    for name in ["db", "gap", "key", "same"] {
-        vault.put(&format!("secret/app/{name}"), json!({"is": "old"})).await;
-    }
-    back_up_complete(&agent).await;
-    vault.call("DELETE", "secret/metadata/app/gap", Value::Null).await;
-    back_up_complete(&agent).await;
-    for name in ["db", "gap", "key"] {
-        vault.call("DELETE", &format!("secret/metadata/app/{name}"), Value::Null).await;
-        vault.put(&format!("secret/app/{name}"), json!({"is": "last"})).await;
-        vault.call("DELETE", &format!("secret/data/app/{name}"), Value::Null).await;
-    }
-    for path in ["secret/destroy/app/key", "secret/destroy/app/same"] {
-        vault.call("POST", path, json!({"versions": [1]})).await;
-    }
-    back_up_complete(&agent).await;
-
-    let words = ["restore", agent.cluster.as_str(), "--deleted", "--since", "1h", "--to-vault"];
-    let output = run_with_kek(&agent, &words).await.success();
-    let report = output.json();
-    let printed = format!("{report}{}", output.stderr);
-    assert!(printed.contains("later secret at secret/app/gap,"), "{printed}");
-    for (name, value) in [("db", "last"), ("gap", "old"), ("key", "old"), ("same", "old")] {
-        assert_eq!(vault.get(&format!("secret/app/{name}")).await["is"], value, "{report}");
-    }
-    assert!(report["warnings"].to_string().contains("destroyed: secret/app/key\""), "{report}");
+    crate::vault::backup::undo(&agent, &report, &[]).await.success();
+    assert_eq!([get(ana).await, get(ops).await], [Value::Null, Value::Null]);
 }
 
 #[tests::second_tier]

@@ -11,7 +11,7 @@ use crate::vault::backup::{
     back_up_complete, enroll_agent, outcome, restore, restore_safety, start_vault, table,
 };
 
-async fn overwrite(agent: &Agent, backup: u64, more: &[&str]) -> CliOutput {
+pub(super) async fn overwrite(agent: &Agent, backup: u64, more: &[&str]) -> CliOutput {
     restore(agent, backup, &[&["--to-vault", "--on-conflict", "overwrite"], more].concat()).await
 }
 
@@ -106,45 +106,6 @@ async fn vault_state_restore_checks_the_version_of_every_node() {
     let addresses = format!("{},{}", newer.address(0), older.address(0));
     let refused = overwrite(&agent, backup, &["--vault-address", &addresses]).await;
     refused.assert_refused("an older node", Code::InvalidArgument, &["older version 1.19.0"]);
-}
-
-#[tests::second_tier]
-async fn vault_that_redacts_its_version_is_refused_only_if_it_is_older() {
-    let test = "vault_that_redacts_its_version_is_refused_only_if_it_is_older";
-    let Some((vault, _fleet, agent)) = crate::vault::backup::start_vault(test).await else {
-        return;
-    };
-    let policy = "sys/policies/acl/lead";
-    let denies = r#"path "a" { denied_parameters = { "token_policies" = ["admin"] } }"#;
-    vault.call("POST", policy, json!({"policy": denies})).await;
-    let backup = back_up_complete(&agent).await;
-    for (version, is_older) in [(None, false), (Some("1.19.0"), true)] {
-        let plan = VaultClusterOptions { version, ..VaultClusterOptions::default() };
-        let Some(mut other) = Vault::empty(test, plan).await else { return };
-        other.listener_settings = "redact_version = true".to_owned();
-        let check = |output: CliOutput, code, part| match is_older {
-            true => output.assert_refused(test, code, &[part]),
-            false => drop(output.success()),
-        };
-        other.wipe().await;
-        other.initialize(5, 3).await;
-        let (address, token) = (other.address(0), other.file("root", &other.root));
-        let target =
-            ["--into-other-vault", "--vault-address", &address, "--vault-token-file", text(&token)];
-        let item = [&["--to-vault", "--include", policy], &target[..]].concat();
-        check(restore(&agent, backup, &item).await, Code::Partial, "denied_parameters");
-        let plan = overwrite(&agent, backup, &[&target[..], &["--dry-run"]].concat()).await;
-        check(plan, Code::InvalidArgument, "older version 1.19.0");
-
-        other.wipe().await;
-        let keys = other.path("restored-keys");
-        let target = ["--vault-address", &address, "--keys-to", text(&keys)];
-        check(
-            overwrite(&agent, backup, &target).await,
-            Code::InvalidArgument,
-            "initialized with temporary keys",
-        );
-    }
 }
 
 #[tests::second_tier]

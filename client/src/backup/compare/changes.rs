@@ -260,7 +260,7 @@ impl ChangesQuery<'_> {
         let last_good = last_good_backups(&timeline, losses);
         timeline.keep_within(self.since, self.until);
         let comparisons = timeline.steps.iter().map(|step| {
-            let infos = [step.newer + 1, step.newer].map(|place| &timeline.backups[place].info);
+            let infos = [step.older, step.newer].map(|place| &timeline.backups[place].info);
             let side = |at: usize| ComparedBackup {
                 reader: &reader,
                 info: infos[at],

@@ -257,8 +257,7 @@ fn events<'e>(
 ) -> impl Iterator<Item = ChangeEvent<'e>> {
     let timeline = &answer.timeline;
     timeline.steps.iter().zip(&answer.rendered).flat_map(move |(step, rendered)| {
-        let backups =
-            [step.newer + 1, step.newer].map(|index| timeline.backups[index].info.sequence);
+        let backups = [step.older, step.newer].map(|index| timeline.backups[index].info.sequence);
         let (after, at) = timeline.time_of(step.newer);
         step.pairs.iter().zip(rendered).filter_map(move |(pair, rendered)| {
             let is_as_before =
@@ -430,6 +429,11 @@ fn notes(
     let gaps =
         (0..oldest).filter(|at| timeline.follows_gap(*at) && timeline.is_within(*at, since, until));
     notes.extend(Some(gaps.count()).filter(|gaps| *gaps > 0).map(gaps_note));
+    notes.extend(super::undecrypted::warnings(timeline, |period| {
+        // The changes of the period show in the backup that follows it.
+        let mut places = period.places.start().saturating_sub(1)..=*period.places.end();
+        places.any(|at| timeline.is_within(at, since, until))
+    }));
     if backups[oldest].info.committed_ms >= since {
         notes.push(match timeline.follows_gap(oldest) {
             true => format!(

@@ -2,11 +2,13 @@
 
 use backup::OpenedBackup;
 use backup::diff::RenderedChange;
+use backup::history::items::of_source;
 use backup::restore::incomplete_sources;
 use proto::v1::ReadPurpose;
 use serde::Serialize;
-use sources::history::BackupDiff;
+use sources::history::{BackupDiff, is_undecrypted};
 
+use super::undecrypted::UndecryptedBackups;
 use crate::backup::items::filter::ObjectSelection;
 use crate::backup::{
     BackupKey, BackupRef, DiffOptions, ItemFilter, Repository, TrustView, status_word,
@@ -103,6 +105,14 @@ async fn compare(
                 status.reason
             )
         }));
+        let manifest = backup.manifest();
+        for source in manifest.source_statuses.iter().map(|status| &status.source) {
+            if is_undecrypted(of_source(&manifest.items, source).iter()) {
+                let backups =
+                    UndecryptedBackups { source, oldest: backup.info(), newest: backup.info() };
+                notes.push(format!("{}, so its items are not compared", backups.cause()));
+            }
+        }
     }
     let [old_trust, trust] = backups.map(TrustView::of);
     Ok(DiffView { old, new, trust, old_trust, notes, diff })

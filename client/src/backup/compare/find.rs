@@ -362,6 +362,9 @@ impl FindQuery<'_> {
             notes: pruned
                 .chain(skipped)
                 .chain(gaps)
+                .chain(super::undecrypted::warnings(&timeline, |period| {
+                    matches == 0 || matching.iter().any(|item| item.key.source == period.source)
+                }))
                 .chain(self.source_notes(cluster, &timeline))
                 .collect(),
             unread: unread.collect(),
@@ -456,7 +459,7 @@ impl FindQuery<'_> {
             });
             let listed = || runs.iter().find(|run| run.change != ItemChangeKind::Deleted);
             let Some(run) = live.as_ref().or_else(listed) else { continue };
-            let (restorable, caveat) = restorable_index(&candidates, run);
+            let (restorable, caveat) = restorable_index(timeline, &candidates, run);
             let index = restorable.unwrap_or(run.last);
             let contents = defined_namespace(run.item).filter(|_| live.is_some());
             let restore_args = restorable.map(|_| {

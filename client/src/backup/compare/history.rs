@@ -22,6 +22,7 @@ use sources::history::{
 };
 
 use super::lifetime::{has_children, restorable_index};
+use super::undecrypted;
 use crate::backup::items::filter::{LIST_ITEMS, ObjectSelection, path_of};
 use crate::backup::items::targets;
 use crate::backup::{BackupKey, DiffOptions, ItemFilter, ItemId, Repository, open_export_file};
@@ -134,6 +135,10 @@ pub async fn history(
     };
     let HistorySearchResult { cluster, timeline, .. } = &searched;
     let mut found = timeline.version_runs();
+    let warnings = undecrypted::warnings(timeline, |period| {
+        found.is_empty() || found.keys().any(|key| key.source == period.source)
+    });
+    warnings.iter().for_each(|warning| session.observer().warn(warning));
     if found.is_empty() {
         let read = count(timeline.backups.len() as u64, "backup");
         let unread = match searched.unread.len() {
@@ -255,6 +260,7 @@ async fn compute_diffs<'r>(
     };
     let first = TimelineStep {
         newer: oldest,
+        older: oldest,
         pairs: timeline.first_versions(),
         beside: Default::default(),
     };
@@ -265,7 +271,7 @@ async fn compute_diffs<'r>(
             info: &timeline.backups[index].info,
             beside,
         };
-        let older = side(oldest.min(step.newer + 1), &step.beside[0]);
+        let older = side(step.older, &step.beside[0]);
         BackupComparison { sides: [older, side(step.newer, &step.beside[1])], pairs: &step.pairs }
     });
     let detail = DiffDetail { is_full: lines.full, assigns_groups: false, shows_contents: true };
@@ -478,7 +484,7 @@ impl VersionViewBuilder<'_> {
         version_run: &ItemVersionRun<'_>,
         is_other: bool,
     ) -> (Option<Vec<String>>, Option<String>) {
-        let (index, caveat) = restorable_index(&self.ways, version_run);
+        let (index, caveat) = restorable_index(&self.searched.timeline, &self.ways, version_run);
         (index.map(|index| self.command(version_run.item, index, is_other)), caveat)
     }
 

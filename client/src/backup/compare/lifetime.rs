@@ -13,6 +13,7 @@ use source_kubernetes::selection_history::live_item;
 use source_vault::{RestorableVersion, version_to_restore};
 use sources::history::{ItemVersionRun, RestoreCandidate, RestoreCandidateIndex, Timeline};
 
+use super::undecrypted::UndecryptedBackups;
 use crate::backup::items::targets::{defined_namespace, is_deleted, object_name};
 
 /// A period in which an item existed without interruption.
@@ -229,6 +230,7 @@ pub(super) fn namespace_deletions(timeline: &Timeline) -> Vec<NamespaceDeletion<
 /// Returns the index of the backup to restore a version from, and a warning about it or the reason
 /// that there is none.
 pub(super) fn restorable_index(
+    timeline: &Timeline,
     candidates: &RestoreCandidateIndex<'_>,
     version_run: &ItemVersionRun<'_>,
 ) -> (Option<usize>, Option<String>) {
@@ -247,7 +249,10 @@ pub(super) fn restorable_index(
     if version_to_restore(version_run.item) == RestorableVersion::Nothing {
         return (None, Some("all of its versions are destroyed".to_owned()));
     }
-    (Some(place), caveat)
+    let later = timeline.undecrypted_after(version_run).map(|period| {
+        format!("a later version may exist: {}", UndecryptedBackups::of(timeline, &period).cause())
+    });
+    (Some(place), later.or(caveat))
 }
 
 /// Returns whether the backup at index `place` has items below the item's path.

@@ -9,3 +9,4 @@ pub(crate) mod find;
 pub(crate) mod history;
 pub(crate) mod lifetime;
 mod scan;
+pub(crate) mod undecrypted;

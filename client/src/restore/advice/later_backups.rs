@@ -5,21 +5,26 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use backup::OpenedBackup;
-use backup::history::{BackupItems, HistoryItemFilter, last_before_loss};
+use backup::history::{self, BackupItems, HistoryItemFilter, last_before_loss};
 use backup::restore::RestorePlan;
 use backup::store::BackupSelector;
 use backup::text::escape::plain;
 use bundle::{BundleOrigin, Completeness, Item, ItemKey};
 use proto::v1::ReadPurpose;
 use proto_types::{Code, Sequence};
+use source_vault::{RestorableVersion, version_to_restore};
+use sources::history::{is_undecrypted, shows_decryption};
 
 use crate::backup::find_backup;
 use crate::backup::items::filter::path_of;
-use crate::backup::items::targets::{has_vault, is_deleted, is_identity, newest_version};
+use crate::backup::items::targets::{
+    has_vault, is_deleted, is_identity, item_args, newest_version,
+};
 use crate::name_list::first_names;
 use crate::restore::selection::missing::matches_item;
 use crate::restore::selection::search::search_newer;
 use crate::restore::{RestoreContext, origin};
+use crate::shell::quoted;
 use crate::{Error, Result};
 
 /// Provides each part of a plan with the later backup that it requests.
@@ -65,9 +70,9 @@ pub(crate) async fn attach_last_values(
         chosen.extend(selected.filter(|item| !is_deleted(item)).map(|item| (backup, item)));
     }
     let Some(&(oldest, _)) = chosen.first() else { return Ok(()) };
-    let keys: HashSet<_> =
-        chosen.iter().flat_map(|it| [it.1.key.clone(), system_mount(it.1)]).collect();
-    let wanted: HistoryItemFilter = Arc::new(move |item: &Item| keys.contains(&item.key));
+    let keys: HashSet<_> = chosen.iter().map(|it| it.1.key.clone()).collect();
+    let wanted: HistoryItemFilter =
+        Arc::new(move |item: &Item| keys.contains(&item.key) || shows_decryption(item));
     let history = search_newer(oldest, context.key, &wanted, context.session).await?;
     let mut later: BTreeMap<Sequence, Vec<&Item>> = BTreeMap::new();
     for (backup, item) in chosen {
@@ -75,18 +80,16 @@ pub(crate) async fn attach_last_values(
         for sequence in backups_with_later_values(item, start, &history.seen) {
             later.entry(sequence).or_default().push(item);
         }
-        if let Some(sequence) = backup_with_successor(item, start, &history.seen) {
-            context.session.observer().warn(&plain(&format!(
-                "backup {sequence} has a later secret at {}, whose value this restore does not write",
-                path_of(item)
-            )));
-        }
     }
+    let mut successors = BTreeMap::new();
     for (sequence, items) in later {
         let taken = async {
             let backup = open(context, opened, sequence).await?;
             for part in plan.parts_mut() {
-                part.take_last_values(&backup, &items).await?;
+                for key in part.take_last_values(&backup, &items).await? {
+                    let warning = successor_warning(&backup, &key);
+                    successors.extend(warning.map(|text| (key, text)));
+                }
             }
             Ok::<(), Error>(())
         };
@@ -100,13 +103,13 @@ pub(crate) async fn attach_last_values(
             "this restore may write outdated versions of {paths}, because backup {sequence} cannot be read: {error}"
         )));
     }
+    successors.values().for_each(|warning| context.session.observer().warn(warning));
     Ok(())
 }
 
 /// Returns the backups after `start` in which a secret is soft-deleted and has changed, oldest first.
-/// Version numbers cannot rule one out, because they restart if the metadata is deleted. The search ends
-/// at the first backup that lacks the item, and returns it for an entity or group. `history` is newest
-/// first.
+/// Version numbers cannot rule one out, because they restart if the metadata is deleted. For an entity
+/// or group, returns the first backup that lacks it. `history` is newest first.
 fn backups_with_later_values(
     item: &Item,
     start: Sequence,
@@ -122,35 +125,36 @@ fn backups_with_later_values(
             Some(record) if !was_deleted && record.same_value(item) => {}
             None if !lacks(backup, item) => {}
             None if is_identity(item) => return vec![backup.info.sequence],
-            _ => break,
+            None => was_deleted = true,
+            Some(_) => break,
         }
     }
     found
 }
 
-/// Returns the newest backup with another secret that was created at a removed secret's path, and is
-/// soft-deleted. `history` is newest first.
-fn backup_with_successor(
-    item: &Item,
-    start: Sequence,
-    history: &[BackupItems],
-) -> Option<Sequence> {
-    let removed = history.iter().rposition(|it| it.info.sequence > start && lacks(it, item))?;
-    let has_successor = |it: &&BackupItems| it.items.get(&item.key).is_some_and(is_deleted);
-    history[..removed].iter().find(has_successor).map(|it| it.info.sequence)
+/// Names the soft-deleted secret that has taken a removed secret's path, unless its versions are destroyed.
+fn successor_warning(backup: &OpenedBackup, key: &ItemKey) -> Option<String> {
+    let (info, items) = (backup.info(), &backup.manifest().items);
+    let item = history::items::find(items, key)?;
+    (version_to_restore(item) != RestorableVersion::Nothing).then_some(())?;
+    let folder = [&key.path[..], b"/"].concat();
+    let has_children = items.iter().any(|it| it.key.path.starts_with(&folder));
+    let args = item_args(item, info, has_children, true);
+    Some(plain(&format!(
+        "a later secret at {} was also deleted, and this restore does not write its value. To get that \
+         value instead, replace the time and the selection in your command with `--backup {} {}`",
+        path_of(item),
+        info.id(),
+        Vec::from_iter(args.iter().map(|arg| quoted(arg))).join(" ")
+    )))
 }
 
 /// Returns whether a backup shows that the item did not exist.
 fn lacks(backup: &BackupItems, item: &Item) -> bool {
     let mut statuses = backup.source_statuses.iter().filter(|it| it.source == item.key.source);
     backup.items.get(&item.key).is_none()
-        && backup.items.get(&system_mount(item)).is_some()
+        && !is_undecrypted(backup.items.of_source(&item.key.source))
         && statuses.any(|it| it.state == Completeness::Complete)
-}
-
-/// Returns the key of a record that the item's Vault has in every backup that the agent could decrypt.
-fn system_mount(item: &Item) -> ItemKey {
-    ItemKey { source: item.key.source.clone(), path: b"sys/".to_vec() }
 }
 
 async fn find(

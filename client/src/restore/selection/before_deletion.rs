@@ -1,22 +1,28 @@
 //! Finds the backup from before the deletion of a restore's selection. `--at before-deletion` and
 //! the errors that recommend another backup use this one search.
 
+use std::ops::Range;
+use std::sync::Arc;
+
 use backup::OpenedBackup;
 use backup::history::last_good::{
     LossSpans, Removal, TimelineChoice, earlier_deletions, is_known, last_good_backup,
 };
-use backup::history::{self, HistoryReader, SearchDepth};
+use backup::history::{self, HistoryItemFilter, HistoryReader, SearchDepth};
 use backup::store::{BackupInfo, BackupSelector, RecencyClaim};
 use backup::text::escape::plain;
+use bundle::Item;
 use proto::v1::ReadPurpose;
 use proto_types::{BackupId, Code, Sequence, count};
 use source_kubernetes::KindCatalog;
 use source_kubernetes::selection_history::SelectionHistory;
+use sources::history::{shows_decryption, undecrypted_sources};
 
 use super::held_backups;
 use super::intact_backup::{self, BackupSearch, Recommendation, SearchStart};
 use super::missing::check_source;
-use super::parts::selection_parts;
+use super::parts::{needs_decrypted, selection_parts};
+use crate::backup::compare::undecrypted::UndecryptedBackups;
 use crate::backup::items::targets::is_deleted;
 use crate::backup::{BackupKey, BackupLocation, find_backup};
 use crate::datetime::{self, BEFORE_DELETION};
@@ -81,6 +87,15 @@ pub async fn before_deletion(
         check_source(&newest, request.source.as_deref())?;
         return Err(found.not_found(cluster));
     };
+    if let Some(later) = found.undecrypted_after(backup.sequence) {
+        let message = format!("cannot tell which backup precedes the deletion: {}", later.cause());
+        return Err(Error::new(Code::Partial, message).with_remedy(format!(
+            "instead of --at, {}. For the versions from before that time, pass --backup {}. For a secret \
+             that is only soft-deleted, pass --deleted --since TIME",
+            later.advice(),
+            plain(&backup.id)
+        )));
+    }
     let (cause, mut warnings) = found.explain(backup, session);
     let reason = format!(
         "{BEFORE_DELETION} is {}, committed {}: {cause}",
@@ -118,6 +133,8 @@ pub(crate) fn has_selection(request: &RestoreRequest) -> bool {
 pub(crate) struct DeletionSearch {
     history: SelectionHistory,
     choice: TimelineChoice,
+    /// The backups that were skipped because a source is undecrypted, with its name. Newest first.
+    undecrypted: Vec<(String, BackupInfo)>,
     /// The chosen backup, which has been decrypted and checked.
     pub(crate) backup: Option<Recommendation>,
 }
@@ -136,9 +153,13 @@ pub(crate) async fn search_instead_of(
     };
     let mut found = search(BackupSearch::of(context), opened).await.inspect_err(warn).ok()?;
     found.backup.take_if(|backup| backup.sequence == opened.info().sequence.get());
+    let later = found.backup.as_ref().and_then(|backup| found.undecrypted_after(backup.sequence));
+    let warning = later.map(|later| later.warning());
     if let Some(backup) = &mut found.backup {
-        backup.is_before_deletion =
-            has_selection(&context.request) && opened.store().offered_as() == RecencyClaim::Newest;
+        backup.is_before_deletion = has_selection(&context.request)
+            && opened.store().offered_as() == RecencyClaim::Newest
+            && warning.is_none();
+        backup.caveat = warning.or(backup.caveat.take());
     }
     Some(found)
 }
@@ -160,21 +181,31 @@ async fn search(search: BackupSearch<'_>, opened: &OpenedBackup) -> Result<Delet
            -> Result<DeletionSearch> {
         let parts = selection_parts(search.request, opened, catalog)?;
         let mut history = SelectionHistory::new(parts, losses.clone(), is_deleted);
-        let mut size = FIRST_BATCH;
+        let (mut size, mut undecrypted) = (FIRST_BATCH, Vec::new());
+        let selected = history.wanted();
+        let wanted: HistoryItemFilter =
+            Arc::new(move |item: &Item| selected(item) || shows_decryption(item));
         loop {
             let (batch, older) = backups.split_at(size.min(backups.len()));
-            let ((bar, listener), wanted) = (search.session.manifest_progress(), history.wanted());
+            let (bar, listener) = search.session.manifest_progress();
             let found =
                 history::search(&reader, batch, (&wanted, SearchDepth::Beginning), &listener).await;
             bar.finish();
             let found = found?;
             history.unread.extend(found.unread);
             for view in found.seen {
-                history.push(&reader, view).await?;
+                let sources = undecrypted_sources(&view.source_statuses, &view.items);
+                let mut statuses = view.source_statuses.iter();
+                match statuses
+                    .find(|it| sources.contains(&it.source) && needs_decrypted(search.request, it))
+                {
+                    Some(status) => undecrypted.push((status.source.clone(), view.info)),
+                    None => history.push(&reader, view).await?,
+                }
             }
             let choice = last_good_backup(&history.states, needs_all);
             if older.is_empty() || history.is_settled(&choice) {
-                return Ok(DeletionSearch { history, choice, backup: None });
+                return Ok(DeletionSearch { history, choice, undecrypted, backup: None });
             }
             (backups, size) = (older, size * 2);
         }
@@ -217,6 +248,24 @@ async fn search(search: BackupSearch<'_>, opened: &OpenedBackup) -> Result<Delet
 }
 
 impl DeletionSearch {
+    /// Returns the undecrypted backups between the backup `chosen` and the deletion, if there are any.
+    fn undecrypted_after(&self, chosen: u64) -> Option<UndecryptedBackups<'_>> {
+        let end = match self.choice {
+            TimelineChoice::Deleted { deletion, .. } => {
+                self.history.backups[deletion.after].sequence.get()
+            }
+            _ => u64::MAX,
+        };
+        self.undecrypted_within(chosen..end)
+    }
+
+    fn undecrypted_within(&self, numbers: Range<u64>) -> Option<UndecryptedBackups<'_>> {
+        let within = self.undecrypted.iter().filter(|it| numbers.contains(&it.1.sequence.get()));
+        let ((source, newest), (_, oldest)) =
+            within.clone().next().zip(within.clone().next_back())?;
+        Some(UndecryptedBackups { source, oldest, newest })
+    }
+
     fn describe(&self, part: usize, deletion: Removal, session: &Session) -> String {
         let (after, states) = (&self.history.backups[deletion.after], &self.history.states[part]);
         let size = |index: usize| states[index].contents.items.len();
@@ -313,6 +362,7 @@ impl DeletionSearch {
             _ => "in later backups, selected items are missing, unreadable or being deleted"
                 .to_owned(),
         };
+        warnings.extend(self.undecrypted_within(backup.sequence..u64::MAX).map(|it| it.warning()));
         let unread = self.history.unread.iter().filter(|it| it.0.get() > backup.sequence);
         if let Some((sequence, cause)) = unread.clone().next() {
             warnings.push(format!(
@@ -344,9 +394,12 @@ impl DeletionSearch {
             (TimelineChoice::NeverExisted, Some(part)) => self.history.label(part),
             _ => "the whole selection",
         };
-        match self.history.unread.first() {
-            None => format!("{none} of {cluster} contains {label}"),
-            Some((_, cause)) => format!(
+        match (self.history.unread.first(), self.undecrypted_after(0)) {
+            (None, None) => format!("{none} of {cluster} contains {label}"),
+            (None, Some(backups)) => {
+                format!("{none} of {cluster} lists {label}, but {}", backups.cause())
+            }
+            (Some((_, cause)), _) => format!(
                 "{none} of {cluster} that was read contains {label}; {} could not be read: {cause}",
                 count(self.history.unread.len() as u64, "backup")
             ),
@@ -355,6 +408,14 @@ impl DeletionSearch {
 
     /// Returns the next step if no backup was found.
     pub(crate) fn remedy(&self, cluster: &str) -> String {
+        if let Some(backups) = self.undecrypted_after(0)
+            && self.choice != TimelineChoice::NeverTogether
+        {
+            return format!(
+                "check the names. If they existed only at that time, {}",
+                backups.advice()
+            );
+        }
         match self.choice {
             TimelineChoice::NeverTogether => {
                 "the selected items existed at different times; restore them in separate commands"

@@ -17,7 +17,8 @@ use sources::history::Timeline;
 use super::deletion_caveats::{DeletionCaveat, DeletionsView, titles};
 use super::loss::RecordedLoss;
 use super::lost_versions::{Aftermath, ItemHistories, LostVersion, cover};
-use super::parts::selection_parts;
+use super::parts::{needs_decrypted, selection_parts};
+use crate::backup::compare::undecrypted::UndecryptedBackups;
 use crate::backup::items::filter::path_of;
 use crate::backup::items::targets::{
     defined_namespace, has_cluster, is_deleted, is_replaced, is_spread, object_name, pattern,
@@ -103,7 +104,7 @@ pub(crate) async fn find(context: &RestoreContext<'_>) -> Result<Option<LostItem
                 && parts.iter().any(|it| it.matches_name(item))
         })
     };
-    // Other items matter if they terminate, show that a snapshot was decrypted, or identify an owner.
+    // Other items matter if they terminate, or identify an owner or Vault's storage.
     let named = is_named.clone();
     let tracked: HistoryItemFilter = Arc::new(move |item| {
         named(item)
@@ -152,6 +153,20 @@ pub(crate) async fn find(context: &RestoreContext<'_>) -> Result<Option<LostItem
         caveats: Vec::new(),
         unread: unread.collect(),
     };
+    for period in &timeline.undecrypted_periods() {
+        // The deletions of the period show in the backup that follows it.
+        let mut places = period.places.start().saturating_sub(1)..=*period.places.end();
+        let mut statuses = timeline.backups[*period.places.start()].source_statuses.iter();
+        if statuses.any(|it| it.source == period.source && needs_decrypted(request, it))
+            && loss.as_ref().is_none_or(|it| it.finding.subject == period.source)
+            && places.any(&is_inside)
+        {
+            let backups = UndecryptedBackups::of(&timeline, period);
+            session.observer().warn(&backups.warning());
+            let point = backups.newest.id().to_string();
+            view.unread.push(UnreadView { point, reason: backups.cause() });
+        }
+    }
     unreadable.retain(|it| is_inside(it.shown));
     view.add(context, DeletionCaveat::Unreadable, &items(&unreadable), "");
     unclear.retain(|it| is_inside(it.shown) && it.aftermath == Aftermath::Different);
@@ -552,7 +567,7 @@ impl<'a> History<'a> {
             let command =
                 self.context.observer.deletions_command(self.cluster, self.window_of(group, true));
             let advice = if group.iter().any(|it| it.places.is_none()) {
-                ". `strongroom find --deleted` shows when their deletion began".to_owned()
+                ". `strongroom find --deleted` shows their last backups".to_owned()
             } else if group.len() > SUGGESTED_MAX || !self.context.request.objects.names.is_empty()
             {
                 format!(". To preview their restore, run `{}`", command.previewed())

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::RangeInclusive;
 
 use backup::history::ItemChangeKind;
-use bundle::{Completeness, Item, ItemKey, ItemKind};
+use bundle::{Item, ItemKey};
 use source_kubernetes::ObjectFilter;
 use sources::history::{ItemVersionRun, Timeline};
 
@@ -31,7 +31,8 @@ pub(super) enum Aftermath {
 #[derive(Debug, Clone)]
 pub(super) struct LostVersion<'t> {
     pub(super) item: &'t Item,
-    /// The backups from which to take this version. `None` if its deletion began before all of them.
+    /// The backups from which to take this version. `None` if its deletion began before all of them, or
+    /// if undecrypted backups may have a later one.
     pub(super) places: Option<RangeInclusive<usize>>,
     /// The first backup that shows the loss.
     pub(super) shown: usize,
@@ -54,28 +55,12 @@ pub(super) struct ItemHistories<'t> {
     pub(super) owners: HashMap<&'t ItemKey, Vec<Vec<u8>>>,
     /// Whether the items of a source that is no longer configured count as deleted.
     counts_dropped_sources: bool,
-    /// The incomplete backups of each source that list none of the items inside its snapshot.
-    opaque: BTreeSet<(&'t str, usize)>,
 }
 
 impl<'t> ItemHistories<'t> {
     pub(super) fn new(timeline: &'t Timeline, counts_dropped_sources: bool) -> Self {
-        let (runs, mut opaque) = (timeline.version_runs(), BTreeSet::new());
-        let records: Vec<_> = runs
-            .iter()
-            .filter(|(key, runs)| runs[0].item.kind == ItemKind::Record && !key.path.is_empty())
-            .collect();
-        for (place, backup) in timeline.backups.iter().enumerate() {
-            for status in
-                backup.source_statuses.iter().filter(|it| it.state != Completeness::Complete)
-            {
-                let mut own = records.iter().filter(|(key, _)| key.source == status.source);
-                if !own.any(|(_, runs)| run_at(runs, place).is_some_and(is_live)) {
-                    opaque.insert((status.source.as_str(), place));
-                }
-            }
-        }
-        Self { timeline, runs, owners: HashMap::new(), counts_dropped_sources, opaque }
+        let runs = timeline.version_runs();
+        Self { timeline, runs, owners: HashMap::new(), counts_dropped_sources }
     }
 
     /// Returns whether any object was ever terminating.
@@ -160,9 +145,12 @@ impl<'t> ItemHistories<'t> {
     }
 
     /// Returns the oldest backup of a version in which its cluster and namespace are the same as in its
-    /// newest. In the backups before, it may belong to another cluster or owner.
+    /// newest. In the backups before, it may belong to another cluster or owner, or be hidden.
     fn first_in_same_setting(&self, run: &ItemVersionRun<'t>) -> usize {
-        let Some(kind) = sources::kind_of_object(run.item) else { return run.first };
+        let Some(kind) = sources::kind_of_object(run.item) else {
+            let is_last_listed = |at: &usize| self.timeline.backups[at + 1].hides(run.item);
+            return (run.last..run.first).find(is_last_listed).unwrap_or(run.first);
+        };
         let paths = (kind.loss.containers)(&run.item.key.path).into_iter();
         let keys = paths.chain(kind.identity.map(Vec::from));
         let keys = keys.map(|path| ItemKey { source: run.item.key.source.clone(), path });
@@ -173,8 +161,7 @@ impl<'t> ItemHistories<'t> {
     fn would_list(&self, place: usize, item: &Item) -> bool {
         let source = item.key.source.as_str();
         let is_dropped = self.timeline.backups[place].source_status(source).is_none();
-        (was_read(self.timeline, place, source) || is_dropped && self.counts_dropped_sources)
-            && (item.kind != ItemKind::Record || !self.opaque.contains(&(source, place)))
+        was_read(self.timeline, place, source) || is_dropped && self.counts_dropped_sources
     }
 
     /// Returns every deletion of the `wanted` items and every change of their content.
@@ -198,7 +185,11 @@ impl<'t> ItemHistories<'t> {
                     Some(false) if later.any(|is_same| is_same) => Aftermath::Edited,
                     Some(false) => Aftermath::Different,
                 };
-                let places = is_live(run).then(|| run.last..=self.first_in_same_setting(run));
+                // The backup that shows a secret as soft-deleted also has its last value.
+                let is_soft_deleted = run_at(listed, shown).is_some_and(is_terminating);
+                let is_known = is_live(run)
+                    && (is_soft_deleted || self.timeline.undecrypted_after(run).is_none());
+                let places = is_known.then(|| run.last..=self.first_in_same_setting(run));
                 LostVersion {
                     item: run.item,
                     places,

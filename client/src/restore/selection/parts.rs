@@ -5,7 +5,7 @@ use std::sync::Arc;
 use backup::OpenedBackup;
 use backup::patterns::Patterns;
 use backup::restore::RestoreItemSelection;
-use bundle::Item;
+use bundle::{Completeness, Item, SourceStatus};
 use source_kubernetes::KindCatalog;
 use source_kubernetes::selection_history::SelectionPart;
 
@@ -13,6 +13,7 @@ use super::missing::matches_item;
 use super::objects::ObjectSearch;
 use super::request::patterns;
 use crate::Result;
+use crate::backup::items::targets::has_vault;
 use crate::restore::{ObjectQuery, RestoreRequest};
 
 /// Returns a part for each named object, Helm release, namespace or pattern.
@@ -63,4 +64,12 @@ pub(super) fn selection_parts(
     } else {
         Ok(vec![part("the selection".to_owned(), query, &[])?])
     }
+}
+
+/// Returns whether a restore's result depends on an undecrypted source. A complete one is a Vault whose seal
+/// the agent has no access to, and must not keep other targets from using the backup.
+pub(super) fn needs_decrypted(request: &RestoreRequest, status: &SourceStatus) -> bool {
+    has_vault(&request.targets)
+        && request.source.as_ref().is_none_or(|it| *it == status.source)
+        && (request.targets.len() == 1 || status.state != Completeness::Complete)
 }

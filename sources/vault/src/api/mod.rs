@@ -101,6 +101,30 @@ struct VaultLeaderStatus {
     raft_committed_index: u64,
 }
 
+impl VaultLeaderStatus {
+    /// Fills in the address if a standby's listener has `redact_addresses`. The standby still redirects
+    /// its clients to the leader.
+    async fn reveal_address(&mut self, standby: &ServerClient) {
+        if !self.is_self
+            && self.leader_address.is_empty()
+            && let Ok(answer) = standby.probe(SNAPSHOT).await
+            && answer.status == http::StatusCode::TEMPORARY_REDIRECT
+            && let Some(location) = answer.location
+            && location.path().ends_with(SNAPSHOT)
+        {
+            self.leader_address = location.origin().ascii_serialization();
+        }
+    }
+}
+
+/// The leader that a node knows of.
+pub(super) enum NodeLeader {
+    None,
+    Other,
+    /// The node itself, with its advertised address, unless that is redacted.
+    Itself(Option<String>),
+}
+
 /// A reachable Vault node.
 #[derive(Clone)]
 pub(super) struct VaultNode {
@@ -121,6 +145,18 @@ impl VaultNode {
     pub(super) async fn refresh(&mut self) -> Result<&VaultSealStatus, ServerError> {
         self.seal_status = self.server.probe("sys/seal-status").await?.json()?;
         Ok(&self.seal_status)
+    }
+
+    pub(super) async fn leader(&self) -> Result<NodeLeader, ServerError> {
+        let mut status = leader_status_of(&self.server).await?;
+        status.reveal_address(&self.server).await;
+        Ok(match (status.is_self, status.leader_address.is_empty()) {
+            (true, is_redacted) => {
+                NodeLeader::Itself((!is_redacted).then_some(status.leader_address))
+            }
+            (false, true) => NodeLeader::None,
+            (false, false) => NodeLeader::Other,
+        })
     }
 
     /// Returns whether the node has a leader that is not among a snapshot's Raft `members`.
@@ -314,7 +350,8 @@ impl VaultEndpoints {
             answer = leader_status_of(&server).await.or(answer);
             timeouts.record(began);
         }
-        let leader_status = answer?;
+        let mut leader_status = answer?;
+        leader_status.reveal_address(&server).await;
         let (server, cluster_id) = (server.for_active_node(), seal_status.cluster_id);
         Ok(ActiveVaultNode { server, cluster_id, leader_status })
     }

@@ -32,13 +32,20 @@ impl ServerProduct {
         Self::from_health(&health).filter(|it| !it.version.is_empty())
     }
 
-    /// Returns this product in the version of each node that the `active` one knows of.
-    pub(crate) async fn of_members(&self, active: &ServerClient, token: &Token) -> Vec<Self> {
-        let status = active.get("sys/ha-status", Some(token)).await;
-        let status: Value = status.and_then(|answer| answer.json()).unwrap_or_default();
-        let nodes = status["nodes"].as_array().into_iter().flatten();
-        let versions = nodes.filter_map(|it| it["version"].as_str()).filter(|it| !it.is_empty());
-        versions.map(|it| Self { is_openbao: self.is_openbao, version: it.to_owned() }).collect()
+    /// Returns the address of each node that the `active` one knows of, with this product in that node's
+    /// version. Returns `None` if the token may not list them.
+    pub(crate) async fn of_members(
+        &self,
+        active: &ServerClient,
+        token: &Token,
+    ) -> Option<Vec<(String, Self)>> {
+        let status: Value = active.get("sys/ha-status", Some(token)).await.ok()?.json().ok()?;
+        let member = |node: &Value| {
+            let version = node["version"].as_str().filter(|it| !it.is_empty())?.to_owned();
+            let address = node["api_address"].as_str().unwrap_or_default().to_owned();
+            Some((address, Self { is_openbao: self.is_openbao, version }))
+        };
+        Some(status["nodes"].as_array()?.iter().filter_map(member).collect())
     }
 
     /// OpenBao starts at version 2, and every Vault of that version reports `enterprise`.

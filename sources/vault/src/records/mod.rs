@@ -5,7 +5,7 @@ pub(crate) mod diff;
 pub(crate) mod document;
 
 use backup::source::loss::{Comparison, FILE_RULES, GroupScope, LossRules, top_folder};
-use bundle::Item;
+use bundle::{Item, ItemKind};
 use proto_types::count;
 use source_http::SnapshotEntryRecord;
 use vault_format::Product;
@@ -41,9 +41,26 @@ const KV_MOUNT: &str = "mount of kv version ";
 /// Suffix of the root record of an auto-unsealed Vault whose seal the agent cannot use.
 pub(super) const NOT_DECRYPTED: &str = "; decryption was not checked";
 
+/// Prefix of the root record.
+const ROOT: &str = "Vault, opened by ";
+
 /// Returns the description of the whole Vault.
 pub(super) fn about(outline: &VaultOutline) -> String {
-    format!("Vault, opened by {} of generation {}", outline.seal, outline.short_generation())
+    format!("{ROOT}{} of generation {}", outline.seal, outline.short_generation())
+}
+
+/// Returns whether the items of a source, in key order, are those of a Vault that the agent could not
+/// decrypt. Such a backup has the snapshot, but lists nothing inside it. It is enough to pass the items
+/// that [`shows_decryption`] selects.
+pub fn is_undecrypted<'i>(mut items: impl Iterator<Item = &'i Item>) -> bool {
+    let root = items.next().and_then(backup::items::records::record_summary);
+    root.is_some_and(|about| about.starts_with(ROOT))
+        && !items.any(|item| item.kind == ItemKind::Record)
+}
+
+/// Returns whether an item is a root record or the record of a mount.
+pub fn shows_decryption(item: &Item) -> bool {
+    item.kind == ItemKind::Record && item.key.path.last().is_none_or(|last| *last == b'/')
 }
 
 pub(super) fn secret_record(secret: &KvSecret) -> SnapshotEntryRecord {

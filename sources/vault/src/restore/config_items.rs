@@ -34,7 +34,7 @@ const OTHER_MEMBERS: &str = "its alias differs, and members that joined after th
 
 /// The reason for refusing a policy that the server would enforce only in part.
 const WEAKER_POLICY: &str = "only Vault 1.21 and later applies its denied_parameters to the elements of a list, so \
-     this server may accept denied values; restore it into such a Vault, or rewrite it with allowed_parameters";
+     a node of this cluster may accept denied values; upgrade every node to such a Vault, or rewrite it with allowed_parameters";
 
 /// The live state of a configuration item.
 #[derive(Default, PartialEq)]
@@ -342,6 +342,28 @@ impl ConfigItemClient<'_> {
         Ok(live)
     }
 
+    /// Returns the item with the live names of its groups and members, which may have been renamed.
+    async fn with_live_names(&self) -> Result<ConfigItem, ServerError> {
+        let mut renamed = Vec::new();
+        for (id, relative) in &self.item.relatives {
+            let live = self.identity(relative.kind, "id", id).await?.map(|it| text(&it["name"]));
+            renamed.extend(live.filter(|name| *name != relative.name).map(|name| (relative, name)));
+        }
+        let rename = |names: BTreeSet<String>, kind, is_parent| -> BTreeSet<String> {
+            let own = renamed.iter().filter(|it| (it.0.kind, it.0.is_parent) == (kind, is_parent));
+            let kept = names.into_iter().filter(|name| own.clone().all(|it| it.0.name != *name));
+            kept.chain(own.clone().map(|it| it.1.clone())).collect()
+        };
+        let mut item = self.item.clone();
+        item.member_of = rename(item.member_of, ConfigItemKind::Group, true);
+        for (kind, field, _) in MEMBERS {
+            if let Some(names) = item.fields.get_mut(field).filter(|it| it.is_array()) {
+                *names = json!(rename(strings(names).map(str::to_owned).collect(), kind, false));
+            }
+        }
+        Ok(item)
+    }
+
     /// Returns the live groups that have the name of a group to which the item belonged.
     async fn former_groups(&self) -> Result<Vec<(&String, Value)>, ServerError> {
         let mut groups = Vec::new();
@@ -583,6 +605,12 @@ impl PlannedConfigItem {
             // The checks below report a failure to read the auth methods.
             let methods = client.auth_methods().await.unwrap_or_default();
             item = with_live_methods(&item, &methods).unwrap_or(item);
+        }
+        match (ConfigItemClient { vault, path: &path, item: &item }).with_live_names().await {
+            Ok(renamed) => item = renamed,
+            // The checks below name the cause.
+            Err(ServerError::Refused { .. }) => {}
+            Err(error) => return Err(error),
         }
         let line =
             |action, reason: &str| ServerPlanEntry::new(&path, item.kind.as_str(), action, reason);

@@ -147,6 +147,13 @@ impl VaultConnection {
         Err(refusal(Code::WrongCluster, message, remedy).unchanged())
     }
 
+    /// Adds the keys and the root token of the target's current state.
+    pub(super) fn add_live_keys(&mut self, file: &KeyFile) {
+        let keys = file.keys("the unfinished restore");
+        self.live.splice(..0, keys.root_token.clone());
+        self.keys.extend(keys);
+    }
+
     pub(super) fn given_token(&self) -> Option<&Token> {
         self.live.first().filter(|_| self.is_token_given)
     }

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use source_http::{ServerError, SnapshotAttemptError, resumable};
 use vault_format::vault::VaultSealConfig;
 
-use super::super::api::{VaultNode, VaultSealStatus};
+use super::super::api::{NodeLeader, VaultNode, VaultSealStatus};
 use super::super::cluster::VaultKubernetesAccess;
 use super::super::key_file::KeyFile;
 use super::stuck_nodes::{self, NodeState, RestartReason};
@@ -76,6 +76,8 @@ pub(super) async fn submit_keys(
 /// The active node, as other nodes reach it.
 struct KnownLeader {
     address: String,
+    /// Whether the node redacts its address, so that this is the one at which the restore reaches it.
+    is_redacted: bool,
     found_at: Instant,
 }
 
@@ -94,7 +96,15 @@ async fn advance(
     if !initialized {
         if let Some(leader) = leader.as_ref().filter(|it| it.found_at.elapsed() >= JOIN_DELAY) {
             let join = json!({"leader_api_addr": leader.address, "leader_ca_cert": node.server.endpoint.ca});
-            node.server.post("sys/storage/raft/join", None, &join).await?.ok()?;
+            let joined = node.server.post("sys/storage/raft/join", None, &join).await?.ok();
+            if leader.is_redacted && joined.is_err() {
+                return not(&format!(
+                    "cannot join {}, and the active node redacts its own address. Run `vault operator raft \
+                     join` on this node, with the active node's api_addr",
+                    leader.address
+                ));
+            }
+            joined?;
         }
         return not("has not joined the Raft cluster");
     }
@@ -116,15 +126,13 @@ async fn advance(
     }
     *given = None;
     let health = node.server.probe("sys/health").await?.status.as_u16();
-    let leader_status: Value = node.server.probe("sys/leader").await?.json()?;
-    if leader_status["is_self"] == true {
+    let known = node.leader().await?;
+    if let NodeLeader::Itself(advertised) = &known {
         let found_at = leader.as_ref().map_or_else(Instant::now, |known| known.found_at);
-        let address = leader_status["leader_address"].as_str();
-        *leader = address.map(|address| KnownLeader { address: address.to_owned(), found_at });
+        let address = advertised.as_deref().unwrap_or(node.server.address()).to_owned();
+        *leader = Some(KnownLeader { address, is_redacted: advertised.is_none(), found_at });
     }
-    match SERVING.contains(&health)
-        && leader_status["leader_address"].as_str().is_some_and(|at| !at.is_empty())
-    {
+    match SERVING.contains(&health) && !matches!(known, NodeLeader::None) {
         true => Ok(()),
         false => {
             *lacks_leader = true;

@@ -12,7 +12,7 @@ use backup::restore::{
     ReviewedState, SafetyCopy, SafetyFile, TargetReport, TargetRestore, WriteLog, WriteResult,
 };
 use backup::text::escape::plain;
-use bundle::Item;
+use bundle::{Item, ItemKey};
 use futures::future::LocalBoxFuture;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use proto_types::Code;
@@ -296,8 +296,21 @@ pub(super) async fn plan<'p>(
     let token = token(&connection, &server, is_own).await?;
     let product = ServerProduct::with_token(&server, &token).await;
     let is_openbao = product.as_ref().is_some_and(|it| it.is_openbao);
+    let mut products = Vec::from_iter(product);
+    // Any node can become the active one.
+    if let Some(own) = products.first().filter(|_| items.iter().any(|it| it.1.denies_list_elements))
+    {
+        let members = own.of_members(&server, &token).await.into_iter().flatten();
+        products.extend(members.map(|(_, member)| member));
+        for endpoint in &connection.nodes.endpoints {
+            let Ok(node) = connection.nodes.connect(endpoint).await else { continue };
+            products
+                .extend(ServerProduct::of(&node.server).await.filter(|it| !it.version.is_empty()));
+        }
+    }
+    let oldest = products.iter().map(ServerProduct::release).min();
     let checks_list_elements =
-        product.map_or(is_own, |it| !is_openbao && it.release() >= LIST_MATCHING_RELEASE);
+        oldest.map_or(is_own, |it| !is_openbao && it >= LIST_MATCHING_RELEASE);
     let kv = KvClient {
         server,
         token,
@@ -703,14 +716,16 @@ impl TargetRestore for VaultSecretsRestore<'_> {
         &'a mut self,
         later: &'a OpenedBackup,
         items: &'a [&'a Item],
-    ) -> RestoreStep<'a, ()> {
+    ) -> RestoreStep<'a, Vec<ItemKey>> {
         Box::pin(async move {
             let mut request = self.source.request.clone();
             let own = items.iter().filter(|it| request.choice.matches_source(it));
-            let paths: BTreeSet<String> =
-                own.map(|it| String::from_utf8_lossy(&it.key.path).into_owned()).collect();
+            let keys: BTreeMap<String, &ItemKey> = own
+                .map(|it| (String::from_utf8_lossy(&it.key.path).into_owned(), &it.key))
+                .collect();
+            let (paths, mut reused) = (BTreeSet::from_iter(keys.keys().cloned()), Vec::new());
             if paths.is_empty() || self.version.is_some() {
-                return Ok(());
+                return Ok(reused);
             }
             let policy = request.on_conflict;
             request.choice.include = Patterns::exact(&paths);
@@ -727,6 +742,11 @@ impl TargetRestore for VaultSecretsRestore<'_> {
                     continue;
                 }
                 let newer = found.secrets.remove(&path).unwrap_or_default();
+                if newer.created_ms.zip(one.secret.created_ms).is_some_and(|(new, old)| new != old)
+                {
+                    reused.push(keys[&path].clone());
+                    continue;
+                }
                 let own = one.secret.version(None).map(|it| (it.number, it.created_ms));
                 one.has_lost_version = newer
                     .version(None)
@@ -737,7 +757,7 @@ impl TargetRestore for VaultSecretsRestore<'_> {
                     one.secret = secret;
                 }
             }
-            Ok(())
+            Ok(reused)
         })
     }
 

@@ -42,7 +42,7 @@ async fn history_skips_backups_pruned_while_it_reads() {
             info: &timeline.backups[place].info,
             beside: &[],
         };
-        BackupComparison { sides: [side(step.newer + 1), side(step.newer)], pairs: &step.pairs }
+        BackupComparison { sides: [side(step.older), side(step.newer)], pairs: &step.pairs }
     });
     let rendered =
         sources::history::render_changes(&comparisons.collect::<Vec<_>>(), DiffDetail::default())

@@ -388,9 +388,21 @@ impl Vault {
     pub async fn wipe(&mut self) {
         (0..self.nodes.len()).for_each(|node| self.kill(node));
         for node in 0..self.nodes.len() {
-            std::fs::remove_dir_all(self.path(&format!("node-{node}"))).expect("it has storage");
-            self.start_node(node).await;
+            self.wipe_node(node).await;
         }
+    }
+
+    /// Destroys the storage of one node, and starts it again.
+    pub async fn wipe_node(&mut self, node: usize) {
+        self.kill(node);
+        std::fs::remove_dir_all(self.path(&format!("node-{node}"))).expect("it has storage");
+        self.start_node(node).await;
+    }
+
+    /// Sets the version of the nodes that start from now on.
+    pub fn use_version(&mut self, version: &str) {
+        self.program =
+            peers::server("vault", version).expect("all versions are installed together");
     }
 
     /// Kills a node, starts it again and unseals it.

@@ -56,6 +56,15 @@ impl ConfigItemKind {
     }
 }
 
+/// A group of an entity or group, or a member of a group.
+#[derive(Clone)]
+pub struct IdentityRelative {
+    pub kind: ConfigItemKind,
+    pub name: String,
+    /// Whether the item is a member of this group, rather than the reverse.
+    pub is_parent: bool,
+}
+
 /// An ACL policy, auth method role, identity entity or identity group.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct ConfigItem {
@@ -79,6 +88,9 @@ pub struct ConfigItem {
     /// IDs of a group's members, unless their names suffice.
     #[serde(default)]
     pub member_ids: Option<BTreeSet<String>>,
+    /// Those groups and members, by ID. Never set in a safety file.
+    #[serde(skip)]
+    pub relatives: BTreeMap<String, IdentityRelative>,
     /// Accessors of the auth methods of the aliases, by path. Older safety files have none.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub accessors: BTreeMap<String, String>,
@@ -106,6 +118,7 @@ impl ConfigItem {
             group_ids: BTreeSet::new(),
             not_member_of: BTreeSet::new(),
             member_ids: None,
+            relatives: BTreeMap::new(),
             accessors: BTreeMap::new(),
             unsupported: None,
             is_built_in: false,

@@ -8,7 +8,7 @@ use prost::{Message, encoding};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::config_item::{ConfigItem, ConfigItemKind};
+use super::config_item::{ConfigItem, ConfigItemKind, IdentityRelative};
 use super::mounts::VaultMount;
 
 const BUCKET_BYTES_MAX: u64 = 256 << 20;
@@ -157,6 +157,19 @@ impl IdentityStore {
         unknown.map(|ids| self.unknown.extend(ids))
     }
 
+    fn relatives(&self, item: &ConfigItem) -> BTreeMap<String, IdentityRelative> {
+        let has_members = item.fields.get("type").is_some_and(|it| it == "internal");
+        let members = item.member_ids.iter().filter(|_| has_members).flatten();
+        let relative = |id: &String| {
+            let entity = self.entities.get(id).map(|it| (ConfigItemKind::Entity, &it.name));
+            let (kind, name) =
+                entity.or_else(|| Some((ConfigItemKind::Group, &self.groups.get(id)?.name)))?;
+            let is_parent = item.group_ids.contains(id);
+            Some((id.clone(), IdentityRelative { kind, name: name.clone(), is_parent }))
+        };
+        item.group_ids.iter().chain(members).filter_map(relative).collect()
+    }
+
     pub(super) fn add_items(
         &self,
         mount: &VaultMount,
@@ -210,6 +223,7 @@ impl IdentityStore {
                         .map(str::to_owned),
                     ..ConfigItem::new(kind, mount, fields)
                 };
+                item.relatives = self.relatives(&item);
                 let aliases = item.fields.get("aliases").and_then(|all| all.as_array());
                 item.accessors = aliases.into_iter().flatten().filter_map(accessor).collect();
                 let mut path = format!("{}{}/name/{name}", mount.path, kind.as_str());

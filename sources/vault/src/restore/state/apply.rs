@@ -7,11 +7,12 @@ use backup::progress::Progress;
 use backup::restore::{RestoreAction, RestoreError};
 use http::Method;
 use proto_types::Code;
+use serde_json::Value;
 use source_http::{
     ServerClient, ServerError, SnapshotAttemptError, SnapshotRetryPolicy, Token, refusal, resumable,
 };
 
-use super::service::{ClusterNodes, ReloadMarker, RunningStandbys};
+use super::service::{ClusterNodes, ReloadMarker, RunningStandbys, is_own_mount};
 use super::{FullVaultRestore, InitialVaultState, SETTLE_TIMEOUT, compatibility};
 use crate::api::product::ServerProduct;
 use crate::api::{ActiveVaultNode, Canary, FORCE, SNAPSHOT, VaultEndpoints, root_token};
@@ -35,6 +36,33 @@ pub(super) async fn accepts_root_token(
 ) -> Result<bool, SnapshotAttemptError> {
     let token = Token::new(keys.root_token.clone().unwrap_or_default());
     Ok(root_token::look_up(&nodes.active().await?.server, &token).await?.is_some())
+}
+
+/// Returns whether the Vault that a restore initialized with these keys has gained a mount, a policy, an
+/// entity, a group or a namespace.
+pub(super) async fn has_user_data(
+    nodes: &VaultEndpoints,
+    keys: &KeyFile,
+) -> Result<bool, SnapshotAttemptError> {
+    let token = Token::new(keys.root_token.clone().unwrap_or_default());
+    let server = nodes.active().await?.server;
+    for path in ["sys/mounts", "sys/auth"] {
+        let table: Value = server.get(path, Some(&token)).await?.json()?;
+        let mut mounts = table["data"].as_object().into_iter().flatten();
+        if mounts.any(|(path, it)| !is_own_mount(path, it["type"].as_str().unwrap_or_default())) {
+            return Ok(true);
+        }
+    }
+    for path in ["sys/policies/acl", "identity/entity/id", "identity/group/id", "sys/namespaces"] {
+        let answer =
+            server.request(Method::GET, path, Some(&token)).query("list", true).send().await?;
+        let list: Value = if answer.is_not_found() { Value::Null } else { answer.json()? };
+        let mut names = list["data"]["keys"].as_array().into_iter().flatten();
+        if names.any(|name| !["default", "default-ceiling", "root"].iter().any(|own| name == own)) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Returns the HTTP status with which the server refused a request.
@@ -288,7 +316,7 @@ impl FullVaultRestore<'_> {
              access restrictions; it was initialized with temporary keys, but the snapshot was not uploaded",
             backup::text::escape::plain(&target.version)
         );
-        let remedy = "upgrade every node and run the same command again, which replaces all of this Vault's data";
+        let remedy = "upgrade every node, and run the same command again";
         Err(refusal(Code::InvalidArgument, message, remedy))
     }
 
@@ -316,6 +344,15 @@ impl FullVaultRestore<'_> {
         .await?
         {
             let token = Token::new(first.root_token.clone().unwrap_or_default());
+            // The plan could not check a Vault that was sealed.
+            if matches!(self.start, InitialVaultState::Begun(_))
+                && has_user_data(&self.connection.nodes, &first).await?
+            {
+                let message = "this Vault has gained data since an unfinished restore initialized it; the \
+                               snapshot was not uploaded";
+                let remedy = "run the same command again, which then treats it as a Vault with existing data";
+                return Err(refusal(Code::Conflict, message, remedy));
+            }
             self.require_redacted_version(&token).await?;
             // With auto-unseal and `retry_join`, the others join the temporary Vault unasked.
             if !self.backup.outline.seal.is_shamir() && self.nodes.len() > 1 {

@@ -216,6 +216,10 @@ impl TargetRestore for FullVaultRestore<'_> {
                         .for_each(|(path, record)| taken.add_record(path, record));
                     let own =
                         KeyFile::new(&outline.seal, &opened.shares, &self.connection.keys, None);
+                    // The unsealer of a temporary Vault already has the backup's keys.
+                    keys.take_if(|it| {
+                        outline.seal.is_shamir() && outline.matching_shares(&it.keys("")).is_err()
+                    });
                     keys.get_or_insert(own).namespace_keys_hex = opened
                         .namespace_shares
                         .iter()

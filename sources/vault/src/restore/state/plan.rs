@@ -8,7 +8,7 @@ use proto::input_file::InputLimit;
 use proto_types::{Code, Sha256};
 use source_http::{BackedUpSource, ServerError, ServerPlanEntry, refusal, unusable_snapshot};
 
-use super::apply::accepts_root_token;
+use super::apply::{accepts_root_token, has_user_data};
 use super::service::RunningStandbys;
 use super::{EQUAL, FullVaultRestore, InitialVaultState, caveats, compatibility};
 use crate::api::VaultNode;
@@ -32,7 +32,7 @@ pub(in super::super) async fn plan<'p>(
             remedy,
         ));
     }
-    let connection = VaultConnection::of(vault, &source, true).await?;
+    let mut connection = VaultConnection::of(vault, &source, true).await?;
     let nodes = reachable_nodes(vault, &connection).await?;
     let snapshot = source.snapshot().await?;
     snapshot.require_exact(vault_format::Product::Vault).map_err(unusable_snapshot)?;
@@ -67,9 +67,16 @@ pub(in super::super) async fn plan<'p>(
 
     let of_address = hex::encode(&Sha256::digest(nodes[0].server.address())[..6]);
     let first_keys = source.safety_directory().join(format!("vault-first-keys-{of_address}.json"));
-    let begun = std::fs::read(&first_keys)
+    let mut begun = std::fs::read(&first_keys)
         .ok()
         .and_then(|bytes| serde_json::from_slice::<KeyFile>(&bytes).ok());
+    // Once someone has used the temporary Vault, it is protected like any other.
+    if let Some(first) = &begun
+        && has_user_data(&connection.nodes, first).await.unwrap_or(false)
+    {
+        connection.add_live_keys(first);
+        begun = None;
+    }
     let open = nodes.iter().find(|node| node.seal_status.initialized && !node.seal_status.sealed);
     let start = match (begun, open) {
         _ if nodes.iter().all(|node| !node.seal_status.initialized) => InitialVaultState::Fresh,
@@ -115,7 +122,8 @@ pub(in super::super) async fn plan<'p>(
             if own.version.is_empty() {
                 products.extend(ServerProduct::with_token(&active.server, &serving.token).await);
             }
-            products.extend(own.of_members(&active.server, &serving.token).await);
+            let members = own.of_members(&active.server, &serving.token).await;
+            products.extend(members.into_iter().flatten().map(|(_, product)| product));
         }
         let live = state.live().filter(|_| !state.replaces_other_vault()).map(|now| &now.outline);
         // A version that is still redacted is checked before the upload.

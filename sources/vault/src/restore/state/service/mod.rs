@@ -13,20 +13,23 @@ use futures::stream::{self, StreamExt, TryStreamExt};
 use http::Method;
 use serde_json::{Value, json};
 use source_http::{ServerClient, ServerError, ServerResponse, Token};
-use vault_format::vault::VaultCatalog;
+use vault_format::vault::{VaultCatalog, VaultOutline};
 
 pub(super) use self::marker::ReloadMarker;
 pub(super) use self::members::ClusterNodes;
 use self::result::ProblemKind;
 pub(super) use self::result::ServiceReport;
-use super::compatibility::UNUSED_ENGINE;
+use super::compatibility::{UNUSED_ENGINE, require_version};
 use crate::api::closed_namespace;
+use crate::api::product::ServerProduct;
 use crate::restore::list;
 use crate::restore::nodes::PAUSE;
 
 const CALLS_AT_ONCE: usize = 8;
 /// How long a standby may lag behind the active node.
 const LAG_MAX: Duration = Duration::from_secs(5);
+/// How long the active node may take to list a standby, which reports to it every five seconds.
+const LISTING_DELAY_MAX: Duration = Duration::from_secs(20);
 /// Retry policy for rate limit quotas and gateways.
 const BUSY_RETRY: ConstantBuilder =
     ConstantBuilder::new().with_delay(Duration::from_secs(1)).with_max_times(10);
@@ -49,6 +52,14 @@ pub(super) struct ServiceCheck<'a> {
     /// The contents of the current snapshot, if it can be decrypted.
     pub(super) catalog: Option<&'a VaultCatalog>,
     pub(super) standbys: RunningStandbys,
+    /// The restored snapshot and the server's product, if the nodes hid their versions until they joined.
+    pub(super) unchecked_versions: Option<(&'a VaultOutline, &'a ServerProduct)>,
+}
+
+/// Returns whether the server or a restore has added a mount, rather than a user.
+pub(super) fn is_own_mount(path: &str, engine: &str) -> bool {
+    let own = ["cubbyhole", "identity", "system", "token", UNUSED_ENGINE];
+    own.contains(&engine.trim_start_matches("ns_")) || path.starts_with(marker::PREFIX)
 }
 
 fn status_of(error: &ServerError) -> u16 {
@@ -70,10 +81,7 @@ impl ServiceCheck<'_> {
             mounts = known.map(|mount| (mount.path.clone(), mount.engine.clone())).collect();
         }
         // The server's own mounts need no plugin.
-        let own = ["cubbyhole", "identity", "system", "token", UNUSED_ENGINE];
-        mounts.retain(|path, engine| {
-            !own.contains(&engine.trim_start_matches("ns_")) && !path.starts_with(marker::PREFIX)
-        });
+        mounts.retain(|path, engine| !is_own_mount(path, engine));
         self.probe_mounts(self.active(), &mut mounts, &mut report).await;
         let may_be_stale = "may still serve the data from before the restore";
         for standby in reachable[1..].iter().map(|node| &node.server) {
@@ -117,6 +125,7 @@ impl ServiceCheck<'_> {
             }
         }
         self.check_databases(&mounts, &mut report).await;
+        self.check_versions(&mut report).await;
         report.mounts = mounts.into_keys().collect();
         report
     }
@@ -304,6 +313,37 @@ impl ServiceCheck<'_> {
             (list(unchecked.iter().map(|it| &it.0)), unchecked.first())
         {
             report.unchecked.push(format!("these mounts were not checked: {paths} ({error})"));
+        }
+    }
+
+    /// Reports the nodes that are too old for the restored data.
+    async fn check_versions(&self, report: &mut ServiceReport) {
+        let Some((backup, product)) = self.unchecked_versions else { return };
+        let (began, expected) =
+            (Instant::now(), self.nodes.members.max(self.nodes.reachable.len()));
+        let members = loop {
+            match product.of_members(self.active(), self.token).await {
+                Some(listed) if listed.len() < expected && began.elapsed() < LISTING_DELAY_MAX => {
+                    tokio::time::sleep(PAUSE).await;
+                }
+                listed => break listed.unwrap_or_default(),
+            }
+        };
+        for (address, member) in &members {
+            if require_version(backup, None, member).is_err() {
+                let cause = format!(
+                    "runs the older version {}, and would ignore newer access restrictions once it is active",
+                    member.version
+                );
+                report.add(ProblemKind::OlderNode, address, cause);
+            }
+        }
+        if members.len() < expected {
+            report.unchecked.push(
+                "the standbys do not report their versions. Check with `vault operator members` that none \
+                 is older than the active node"
+                    .to_owned(),
+            );
         }
     }
 

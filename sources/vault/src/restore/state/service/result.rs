@@ -16,6 +16,7 @@ pub(super) enum ProblemKind {
     Standby,
     /// The standbys whose addresses are unknown.
     UnknownStandbys,
+    OlderNode,
     Plugin,
     Policy,
 }
@@ -27,6 +28,7 @@ impl ProblemKind {
                 "restart the standby nodes one at a time, and unseal them. Until then, keep clients \
                  away from them"
             }
+            Self::OlderNode => "stop that node, and upgrade it before you start it again",
             Self::Plugin => {
                 "install the missing plugin and restart the nodes, or delete the item if you no \
                  longer need it. The server's log shows the cause"
