@@ -21,7 +21,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: strongroom-agent
     app.kubernetes.io/name: strongroom-agent
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 ---
 apiVersion: v1
 kind: ConfigMap
@@ -31,7 +31,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: strongroom-agent
     app.kubernetes.io/name: strongroom-agent
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 data:
   pod.json: |
     {
@@ -58,7 +58,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: strongroom-agent
     app.kubernetes.io/name: strongroom-agent
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 rules:
   - apiGroups:
     - '*'
@@ -83,7 +83,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: strongroom-agent
     app.kubernetes.io/name: strongroom-agent
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -101,7 +101,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: strongroom-agent
     app.kubernetes.io/name: strongroom-agent
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 rules:
   - apiGroups:
     - ""
@@ -128,7 +128,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: strongroom-agent
     app.kubernetes.io/name: strongroom-agent
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -146,7 +146,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: strongroom-agent
     app.kubernetes.io/name: strongroom-agent
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 spec:
   # A cluster has only one active agent.
   replicas: 1
@@ -176,7 +176,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: agent
-          image: "strongroom:0.4.0"
+          image: "strongroom:0.5.0"
           imagePullPolicy: IfNotPresent
           args: [--log, json, agent, up, --config, /etc/strongroom/pod.json, --dir, /var/lib/strongroom/agent]
           ports:

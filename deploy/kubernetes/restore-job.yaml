@@ -45,7 +45,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: restore
-          image: strongroom:0.4.0
+          image: strongroom:0.5.0
           args:
             - restore
             # A backup ID such as harbour@42, from `strongroom backup list --from BUCKET_URL`.
