@@ -2,87 +2,45 @@
 //! locally from the snapshot and written through the API. Secrets use check-and-set against the
 //! version seen during planning.
 
+mod plan;
+mod selection;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use backup::opened::OpenedBackup;
 use backup::patterns::Patterns;
 use backup::restore::{
-    FailureReason, ItemDifference, ItemOutcome, ItemReport, JournalRecord, OmissionReason,
-    PlannedItemView, RestoreAction, RestoreError, RestoreOptions, RestoreRun, RestoreStep,
-    ReviewedState, SafetyCopy, SafetyFile, TargetReport, TargetRestore, WriteLog, WriteResult,
+    FailureReason, ItemDifference, ItemOutcome, ItemReport, JournalRecord, PlannedItemView,
+    RestoreAction, RestoreRun, RestoreStep, ReviewedState, SafetyCopy, SafetyFile, TargetReport,
+    TargetRestore, WriteLog, WriteResult,
 };
 use backup::text::escape::plain;
 use bundle::{Item, ItemKey};
 use futures::future::LocalBoxFuture;
-use futures::stream::{self, StreamExt, TryStreamExt};
-use proto_types::Code;
-use serde::{Deserialize, Serialize};
+use futures::stream::{self, StreamExt};
 use serde_json::value::RawValue;
 use source_http::{
-    BackedUpSource, KEYS, ServerError, ServerPlanEntry, SnapshotSource, WriteFailure, blocking,
-    refusal, unusable_snapshot,
+    BackedUpSource, KEYS, ServerError, ServerPlanEntry, SnapshotSource, WriteFailure,
 };
 use vault_format::vault::{
-    ConfigItem, ConfigItemKind, DamagedEntry, KvSecret, KvSecretVersion, KvSettings,
-    KvVersionState, LIST_MATCHING_RELEASE, VaultMount, VaultSealConfig,
+    ConfigItem, KvSecret, KvSecretVersion, KvSettings, KvVersionState, VaultMount,
 };
 use zeroize::Zeroizing;
 
+pub(super) use self::plan::plan;
+use self::selection::{SelectedSecrets, read_selected_secrets};
 use super::config_items::{self, PlannedConfigItem};
-use super::connection::{OTHER_NODES, VaultConnection, is_same_vault};
+use super::connection::{OTHER_NODES, VaultConnection};
 use super::decide::{
     KEEPS_METADATA, KvWrite, LiveKvSecret, SecretRestoreDecision, decide, with_last_value,
 };
-use super::kv::{self, KvClient, KvSecretLocation, KvWriteError, LiveMountState};
-use super::{KIND, VaultTarget, is_vault_origin, list, unsupported};
-use crate::api::product::ServerProduct;
-use crate::{api, records};
+use super::kv::{KvClient, KvSecretLocation, KvWriteError};
+use super::{KIND, VaultTarget, is_vault_origin, list};
+use crate::records;
 
 /// File that a safety file contains instead of a snapshot.
 pub(super) const FILE: &str = "secrets.json";
 const CALLS_AT_ONCE: usize = 8;
-
-/// Selected secrets with their values and mounts.
-#[derive(Default, Serialize, Deserialize)]
-struct SelectedSecrets {
-    cluster_id: Option<String>,
-    mounts: Vec<VaultMount>,
-    secrets: BTreeMap<String, KvSecret>,
-    #[serde(default)]
-    config_items: BTreeMap<String, ConfigItem>,
-    /// Plan lines for the selected items that are damaged.
-    #[serde(skip)]
-    damaged: Vec<ServerPlanEntry>,
-    /// Names the other damaged entries.
-    #[serde(skip)]
-    warning: Option<String>,
-    /// Names the sealed namespaces in which the selection may match more items.
-    #[serde(skip)]
-    unsearched: Option<String>,
-    #[serde(skip)]
-    namespace_seals: BTreeMap<String, VaultSealConfig>,
-    /// The Raft members of the backed-up Vault, or of the Consul that stored it.
-    #[serde(skip)]
-    members: Vec<vault_format::Server>,
-}
-
-impl SelectedSecrets {
-    /// Adds the secrets of an earlier backup, and the mounts that they need or that are `selected`.
-    fn add_earlier(&mut self, earlier: Self, selected: &BTreeSet<String>) {
-        for mount in earlier.mounts {
-            let [is_used, was_used] = [&self.secrets, &earlier.secrets]
-                .map(|all| all.values().any(|secret| secret.mount == mount.path));
-            if !is_used && (was_used || selected.contains(&mount.path)) {
-                self.mounts.retain(|other| other.path != mount.path);
-                self.mounts.push(mount);
-            }
-        }
-        self.secrets.extend(earlier.secrets);
-        self.damaged.extend(earlier.damaged);
-        self.namespace_seals.extend(earlier.namespace_seals);
-        self.warning = self.warning.take().or(earlier.warning);
-    }
-}
 
 struct PlannedSecret {
     secret: KvSecret,
@@ -113,356 +71,6 @@ pub(super) struct VaultSecretsRestore<'p> {
     config_items: Vec<PlannedConfigItem>,
     warning: Option<String>,
     unsearched: Option<String>,
-}
-
-/// Returns whether a pattern may match a path in a namespace that it does not spell out.
-fn may_match_in(pattern: &str, namespace: &str) -> bool {
-    let pattern = pattern.trim_start_matches("./").trim_matches('/');
-    let literal = pattern.split(['*', '?', '[', '{']).next().unwrap_or_default();
-    !pattern.contains('/') || namespace.starts_with(literal)
-}
-
-async fn read_selected_secrets(
-    source: &BackedUpSource<'_>,
-    connection: &VaultConnection,
-    version: Option<u64>,
-) -> Result<SelectedSecrets, RestoreError> {
-    let outline = source
-        .snapshot()
-        .await?
-        .vault(source.origin.folder.as_deref())
-        .map_err(unusable_snapshot)?;
-    let members = outline.snapshot().archive.meta.servers().to_vec();
-    let keys = connection.keys.clone();
-    let needs_unseal_keys = outline.seal.is_shamir() && source.origin.generation.is_some();
-    let open = move || outline.check_seal_key(&keys).and_then(|()| outline.open(&keys));
-    let opened = blocking(open).await.map_err(|error| {
-        let remedy = match error.code() {
-            Code::KeyMissing | Code::WrongKey if needs_unseal_keys => {
-                "restoring individual secrets requires the snapshot's unseal keys. Pass them \
-                 with --vault-keys, or restore the full snapshot into a spare Vault that cannot reach your databases or clouds"
-            }
-            _ => error.remedy(),
-        };
-        refusal(error.code(), format!("cannot decrypt the backup's snapshot: {error}"), remedy)
-    })?;
-    let is_chosen = source.path_filter();
-    let globs = source.request.choice.include.globs();
-    let is_selected = |namespace: &&String| {
-        is_chosen(namespace.as_bytes()) || globs.iter().any(|glob| glob.starts_with(*namespace))
-    };
-    if let Some(namespace) = opened.catalog.sealed_namespaces.iter().find(is_selected) {
-        let message =
-            format!("cannot restore from the namespace {namespace}, because it is sealed");
-        let remedy = "pass its unseal keys with --vault-keys, or select only other paths";
-        return Err(refusal(Code::KeyMissing, plain(&message), remedy));
-    }
-    let catalog = &opened.catalog;
-    let is_excluded = |namespace: &str| {
-        source.request.choice.exclude.matches(namespace.trim_end_matches('/').as_bytes())
-    };
-    let sealed = catalog.sealed_namespaces.iter().map(String::as_str);
-    let sealed =
-        sealed.filter(|it| !is_excluded(it) && globs.iter().any(|glob| may_match_in(glob, it)));
-    let unsearched = list(sealed).map(|sealed| {
-        format!(
-            "nothing is restored in these namespaces, because the backup lacks their unseal keys: \
-             {sealed}. To include them, pass those keys with --vault-keys"
-        )
-    });
-    let paths = catalog.secrets.keys().filter(|path| is_chosen(path.as_bytes()));
-    let paths: Vec<String> =
-        paths.filter(|path| catalog.damage_of(path, version).is_none()).cloned().collect();
-    let is_wanted = |entry: &&DamagedEntry| match (&entry.path, &entry.mount) {
-        (Some(path), _) => {
-            is_chosen(path.as_bytes())
-                && catalog.damage_of(path, version).is_some_and(|it| it.version == entry.version)
-        }
-        // It may be any item of its mount.
-        (None, mount) => mount.iter().any(|mount| is_chosen(format!("{mount}?").as_bytes())),
-    };
-    let (wanted, others): (Vec<_>, Vec<_>) = catalog.damaged.iter().partition(is_wanted);
-    let reason = "damaged in this backup; restore it from an earlier one";
-    let line = |entry: &DamagedEntry| {
-        let path = entry.path.clone().unwrap_or_else(|| entry.to_string());
-        ServerPlanEntry::new(&path, "secret", RestoreAction::Refused, reason)
-            .because(FailureReason::Unrestorable)
-    };
-    let damaged = wanted.into_iter().map(line).collect();
-    let warning = (!others.is_empty()).then(|| {
-        format!(
-            "these entries are damaged in the backup, and are not restored: {}",
-            DamagedEntry::list(others)
-        )
-    });
-    blocking(move || {
-        let secrets = opened.secrets(paths.iter().map(String::as_str));
-        let (cluster_id, mounts) = (opened.catalog.cluster_id, opened.catalog.mounts);
-        let (config_items, namespace_seals) =
-            (opened.catalog.config_items, opened.catalog.namespace_seals);
-        secrets.map(|secrets| SelectedSecrets {
-            cluster_id,
-            mounts,
-            secrets,
-            config_items,
-            damaged,
-            warning,
-            unsearched,
-            namespace_seals,
-            members,
-        })
-    })
-    .await
-    .map_err(unusable_snapshot)
-}
-
-/// Plans the restore. `kept` holds the secrets from a safety file. The items of `earlier` backups are
-/// part of the same plan, so that groups find their members and a mount is created only once.
-pub(super) async fn plan<'p>(
-    vault: &'p VaultTarget,
-    mut source: BackedUpSource<'p>,
-    kept: Option<Zeroizing<Vec<u8>>>,
-    earlier: Vec<(&OpenedBackup, RestoreOptions)>,
-) -> Result<VaultSecretsRestore<'p>, RestoreError> {
-    // Backups from older versions have no records of configuration items, and no backup has
-    // records of a sealed namespace or of the entries of other engines.
-    let names_kind = |glob: &String| ConfigItemKind::ALL.iter().any(|kind| kind.is_named_by(glob));
-    let globs = source.request.choice.include.globs();
-    if !source.origin.has_sealed_namespaces
-        && !globs.iter().any(names_kind)
-        && !unsupported::is_in_other_engine(&source)
-    {
-        source.require_a_record()?;
-    }
-    let (is_safety_file, is_named) = (kept.is_some(), config_items::filter(&mut source));
-    let connection = VaultConnection::of(vault, &source, false).await?;
-    let node = connection.nodes.any_unsealed().await?;
-    let mut chosen = match kept {
-        Some(bytes) => serde_json::from_slice(&bytes).map_err(|_| {
-            refusal(
-                Code::UnsupportedVersion,
-                "the saved Vault secrets have an unsupported format",
-                "upgrade strongroom",
-            )
-        })?,
-        None => read_selected_secrets(&source, &connection, vault.version).await?,
-    };
-    let is_chosen = source.path_filter();
-    chosen.secrets.retain(|path, _| is_chosen(path.as_bytes()));
-    let items = std::mem::take(&mut chosen.config_items).into_iter();
-    let items = items.filter(|(path, _)| is_chosen(path.as_bytes()));
-    let (mut items, unnamed): (Vec<_>, Vec<_>) =
-        items.partition(|(path, item)| is_safety_file || is_named(path, item));
-    let (mut globs, mut earlier_mounts) =
-        (source.request.choice.include.globs().to_vec(), BTreeSet::new());
-    for (backup, request) in earlier.into_iter().rev() {
-        globs.extend_from_slice(request.choice.include.globs());
-        let mut source = BackedUpSource::of(backup, request, is_vault_origin)?;
-        let (is_named, is_chosen) = (config_items::filter(&mut source), source.path_filter());
-        let access = VaultConnection::of(vault, &source, false).await?;
-        let mut other = read_selected_secrets(&source, &access, vault.version).await?;
-        let is_own = is_same_vault(&node.seal_status, other.cluster_id.as_deref(), None);
-        connection.require_same(&node.server, is_own)?;
-        let own = std::mem::take(&mut other.config_items).into_iter();
-        items.extend(own.filter(|(path, item)| is_chosen(path.as_bytes()) && is_named(path, item)));
-        let mounts = other.mounts.iter().map(|mount| mount.path.clone());
-        earlier_mounts.extend(mounts.filter(|path| is_chosen(path.as_bytes())));
-        chosen.add_earlier(other, &earlier_mounts);
-        config_items::merge_memberships(&mut items);
-    }
-    if vault.version.is_some() && !items.is_empty() {
-        let message = "--secret-version does not apply to policies, roles, entities or groups";
-        return Err(refusal(Code::InvalidArgument, message, "restore them in a separate command")
-            .with_flags());
-    }
-    let is_own = is_same_vault(&node.seal_status, chosen.cluster_id.as_deref(), None);
-    let is_own = connection.require_same(&node.server, is_own)?;
-    let is_elsewhere = source.origin.vault.iter().all(|it| it.address != node.server.address());
-    let is_copy = is_own
-        && is_elsewhere
-        && source.origin.folder.is_none()
-        && node.has_other_leader(&chosen.members).await;
-    // An OpenBao standby answers from its own copy of the data, which lags behind the writes. A
-    // standby is used only if the active node is unreachable and requests are forwarded to it.
-    let server = match connection.nodes.active().await {
-        Ok(active) => active.server,
-        Err(error) if error.code() == Code::WrongCluster => return Err(error.into()),
-        Err(error) => match node.server.get("auth/token/lookup-self", None).await {
-            Ok(answer) if !answer.status.is_redirection() => node.server,
-            _ => return Err(error.into()),
-        },
-    };
-    connection.require_known_token(&server).await?;
-    let token = token(&connection, &server, is_own).await?;
-    let product = ServerProduct::with_token(&server, &token).await;
-    let is_openbao = product.as_ref().is_some_and(|it| it.is_openbao);
-    let mut products = Vec::from_iter(product);
-    // Any node can become the active one.
-    if let Some(own) = products.first().filter(|_| items.iter().any(|it| it.1.denies_list_elements))
-    {
-        let members = own.of_members(&server, &token).await.into_iter().flatten();
-        products.extend(members.map(|(_, member)| member));
-        for endpoint in &connection.nodes.endpoints {
-            let Ok(node) = connection.nodes.connect(endpoint).await else { continue };
-            products
-                .extend(ServerProduct::of(&node.server).await.filter(|it| !it.version.is_empty()));
-        }
-    }
-    let oldest = products.iter().map(ServerProduct::release).min();
-    let checks_list_elements =
-        oldest.map_or(is_own, |it| !is_openbao && it >= LIST_MATCHING_RELEASE);
-    let kv = KvClient {
-        server,
-        token,
-        is_openbao,
-        checks_list_elements,
-        namespace_seals: chosen.namespace_seals,
-    };
-
-    let used: BTreeSet<&str> =
-        chosen.secrets.values().map(|secret| secret.mount.as_str()).collect();
-    let (mut found, mut lines, mut skipped) = (BTreeMap::new(), Vec::new(), Vec::new());
-    for mount in &chosen.mounts {
-        let path = mount.path.as_str();
-        if used.contains(path) {
-            found.insert(path.to_owned(), kv.find(mount).await?);
-        } else if mount.kv_version.is_none()
-            && (is_chosen(path.as_bytes()) || earlier_mounts.contains(path))
-        {
-            let reason = match unnamed.iter().find(|(_, item)| item.mount == path) {
-                Some((path, item)) => config_items::selection_hint(path, item),
-                None => {
-                    format!("{} data can only be restored with the full snapshot", mount.engine)
-                }
-            };
-            let line = ServerPlanEntry::new(path, "mount", RestoreAction::Skip, &reason);
-            lines.push((ServerPlanEntry { left_out: Some(OmissionReason::Unnamed), ..line }, None));
-        } else {
-            skipped.extend(unsupported::skipped_lines(&source, mount));
-        }
-    }
-    let (version, policy, mounts) = (vault.version, source.request.on_conflict, &chosen.mounts);
-    let look = async |(path, secret): (String, KvSecret)| {
-        let (mut live, mut unfit) = (LiveKvSecret::default(), None);
-        let (mount, is_versioned) = match found.get(&secret.mount) {
-            Some(LiveMountState::Engine { path, is_versioned, .. }) => {
-                (path.clone(), *is_versioned)
-            }
-            _ => (
-                secret.mount.clone(),
-                mounts.iter().any(|it| it.path == secret.mount && it.kv_version == Some(2)),
-            ),
-        };
-        let place = KvSecretLocation { path: path[mount.len()..].to_owned(), mount, is_versioned };
-        match found.get(&secret.mount) {
-            Some(LiveMountState::Engine { max_versions, .. }) => match kv.read(&place).await {
-                Ok(now) => live = LiveKvSecret { engine_max_versions: *max_versions, ..now },
-                Err(error) if error.is_forbidden() => {
-                    unfit = Some((
-                        FailureReason::Forbidden,
-                        "the token lacks read permission".to_owned(),
-                    ))
-                }
-                Err(error) if kv::is_damaged(&error) => {
-                    unfit = Some((FailureReason::Blocked, kv::DAMAGED.to_owned()))
-                }
-                Err(error) => return Err(error),
-            },
-            Some(LiveMountState::Unfit(cause)) => {
-                unfit = Some((FailureReason::Blocked, cause.clone()))
-            }
-            Some(LiveMountState::Nothing) | None => {}
-        }
-        let mut decision = decide((&path, &secret), version, &live, is_versioned, policy);
-        if let Some((reason, cause)) = unfit.filter(|_| decision.line.left_out.is_none()) {
-            (decision.line, decision.writes) = (
-                ServerPlanEntry::new(&path, "secret", RestoreAction::Refused, &cause)
-                    .because(reason),
-                Vec::new(),
-            );
-        }
-        Ok(PlannedSecret { secret, place, live, decision, has_lost_version: false, failure: None })
-    };
-    let secrets: Vec<PlannedSecret> =
-        stream::iter(chosen.secrets).map(look).buffered(CALLS_AT_ONCE).try_collect().await?;
-    let written = secrets.iter().filter(|one| one.decision.line.action.writes());
-    for mount in written.map(|one| &one.secret.mount).collect::<BTreeSet<_>>() {
-        if matches!(found.get(mount), Some(LiveMountState::Nothing)) {
-            let line = ServerPlanEntry::new(mount, "mount", RestoreAction::Create, "not mounted");
-            lines.push((ServerPlanEntry { is_companion: true, ..line }, None));
-        }
-    }
-    let now = source.backup.env().clock.now().as_millis() / 1000;
-    let config_items = stream::iter(items).map(|item| {
-        let is_exact = globs.contains(&item.0);
-        PlannedConfigItem::plan(&kv, item, policy, (now, is_exact, is_safety_file))
-    });
-    let config_items: Vec<_> = config_items.buffered(CALLS_AT_ONCE).try_collect().await?;
-    lines.extend(chosen.damaged.into_iter().map(|line| (line, None)));
-    if secrets.is_empty() && lines.is_empty() && config_items.is_empty() {
-        if let Some(line) = skipped.first() {
-            return Err(unsupported::error(line));
-        }
-        if let Some(message) = chosen.unsearched.filter(|_| unnamed.is_empty()) {
-            let remedy = "pass those keys, or select other paths";
-            return Err(refusal(Code::KeyMissing, format!("no item matches; {message}"), remedy)
-                .with_flags());
-        }
-        if let Some(warning) = chosen.warning.filter(|_| unnamed.is_empty()) {
-            let message = format!("no intact item matches; {warning}");
-            return Err(refusal(Code::Damaged, plain(&message), "choose an earlier backup"));
-        }
-        let (path, item) = unnamed.first().ok_or(RestoreError::NothingMatches)?;
-        let message = format!("{path} is {}", config_items::selection_hint(path, item));
-        return Err(refusal(
-            Code::NothingMatches,
-            plain(&message),
-            "pass its full path to --include",
-        ));
-    }
-    lines.extend(skipped.into_iter().map(|line| (line, None)));
-    let (cluster_id, mounts) = (node.seal_status.cluster_id, chosen.mounts);
-    Ok(VaultSecretsRestore {
-        vault,
-        source,
-        connection,
-        kv,
-        version,
-        cluster_id,
-        is_own,
-        is_copy,
-        mounts,
-        lines,
-        secrets,
-        config_items,
-        warning: chosen.warning,
-        unsearched: chosen.unsearched,
-    })
-}
-
-/// Returns the user's token, or else the first available root token for this Vault.
-async fn token(
-    connection: &VaultConnection,
-    server: &source_http::ServerClient,
-    is_own: bool,
-) -> Result<source_http::Token, RestoreError> {
-    if let Some(given) = connection.given_token() {
-        return Ok(given.clone());
-    }
-    for token in connection.tokens(is_own) {
-        if api::has_capabilities(server, token, [("update", "sys/mounts/any")]).await
-            == Some([true])
-        {
-            return Ok(token.clone());
-        }
-    }
-    let remedy = "set VAULT_TOKEN or pass --vault-token-file, using a token that can read and write \
-         these secrets";
-    Err(refusal(
-        Code::PermissionDenied,
-        "no token was provided, and no root token for this Vault is available",
-        remedy,
-    ))
 }
 
 impl PlannedSecret {
