@@ -24,6 +24,11 @@ async fn vault_soft_deleted_secret_gets_its_last_value() {
     vault.call("POST", "secret/destroy/app/key", json!({"versions": [2]})).await;
     back_up_complete(&agent).await;
 
+    let found =
+        run_with_kek(&agent, &["find", "secret/app/db", "--deleted", "--cluster", &agent.cluster])
+            .await;
+    assert!(found.stdout.contains("--secret-version 2"), "{found:#?}");
+
     let words = ["restore", agent.cluster.as_str(), "--to-vault", "--include", "secret/app"];
     for form in [&["--at", "before-deletion"][..], &["--deleted", "--since", "1h"]] {
         let report = run_with_kek(&agent, &[&words[..], form].concat()).await.success().json();
@@ -136,4 +141,39 @@ async fn vault_undecrypted_backups_show_no_deletion_and_allow_no_guess() {
         restore(&agent, undecrypted, &advised).await.success();
         assert_eq!(vault.get(path).await["is"], "last");
     }
+}
+
+#[tests::second_tier]
+async fn vault_loss_among_undecrypted_backups_is_reported_afterward() {
+    let name = "vault_loss_among_undecrypted_backups_is_reported_afterward";
+    let Some((mut vault, _fleet, agent)) = start_vault(name).await else { return };
+    let paths = Vec::from_iter((0..30).map(|number| format!("legacy/{}", "x".repeat(number + 1))));
+    for path in &paths {
+        vault.put(path, json!({"is": path})).await;
+    }
+    let last_good = back_up_complete(&agent).await;
+    vault.rekey().await;
+    back_up(&agent).await;
+    for path in &paths {
+        vault.call("DELETE", path, Value::Null).await;
+    }
+    let (undecrypted, _) = back_up(&agent).await;
+    let keys = vault.keys_file();
+    back_up_complete(&agent).await;
+
+    let finding = tests::until("the loss is reported", async || {
+        let findings = agent.findings().await;
+        findings.as_array()?.iter().find(|it| it["kind"] == "source-mass-deletion").cloned()
+    })
+    .await;
+    assert_eq!(finding["held_points"], json!([last_good]), "{finding}");
+    let id = finding["loss"]["id"].to_string();
+    let output =
+        run_with_kek(&agent, &["restore", &agent.cluster, "--loss", &id, "--to-vault"]).await;
+    output.assert_refused(name, Code::Partial, &["could not decrypt"]);
+    assert_eq!(vault.get(&paths[29]).await["is"], paths[29]);
+
+    // With its keys, an undecrypted backup is as good as any other.
+    let whole = ["--to-vault", "--on-conflict", "overwrite", "--vault-keys", text(&keys)];
+    restore(&agent, undecrypted, &whole).await.success();
 }

@@ -532,7 +532,7 @@ async fn vault_renamed_group_is_not_restored_under_its_old_name() {
             vault.call("POST", group, json!({"policies": ["admin"]})).await["data"]["id"].take(),
         );
     }
-    back_up_complete(&agent).await;
+    let first = back_up_complete(&agent).await;
     for (id, name) in ids.iter().zip(["readers", "staff"]) {
         let path = format!("identity/group/id/{}", id.as_str().expect("an ID"));
         vault.call("POST", &path, json!({"name": name, "policies": ["read"]})).await;
@@ -540,6 +540,11 @@ async fn vault_renamed_group_is_not_restored_under_its_old_name() {
     back_up_complete(&agent).await;
     let words = ["restore", agent.cluster.as_str(), "--deleted", "--since", "1h", "--to-vault"];
     assert_eq!(run_with_kek(&agent, &words).await.success().json()["changed"], false);
+
+    vault.call("POST", devs, json!({"policies": ["other"]})).await;
+    let reused = ["--to-vault", "--include", devs, "--on-conflict", "overwrite"];
+    restore(&agent, first, &reused).await.assert_refused(name, Code::Partial, &["renamed to"]);
+    vault.call("DELETE", devs, Value::Null).await;
 
     vault.call("DELETE", "identity/group/name/readers", Value::Null).await;
     back_up_complete(&agent).await;

@@ -100,6 +100,10 @@ async fn vault_older_standby_is_found_although_versions_are_redacted() {
     assert_eq!(output.exit, 6, "{output:#?}");
     assert!(output.stdout.contains("runs the older version 1.19.0"), "{output:#?}");
 
+    let repeated = ["--to-vault", "--diff", "--vault-address", &other.addresses().join(",")];
+    let repeated = restore(&agent, backup, &repeated).await;
+    assert!(repeated.exit == 6 && repeated.stdout.contains("version 1.19.0"), "{repeated:#?}");
+
     other.root.clone_from(&vault.root);
     other.call("DELETE", POLICY, Value::Null).await;
     let item = ["--to-vault", "--include", POLICY, "--vault-address", &other.address(0)];

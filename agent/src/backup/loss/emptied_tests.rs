@@ -93,7 +93,7 @@ fn record_as(
         current,
         is_reinstalled,
     };
-    ledger.record(&step, &[("conf", Some(&source_kubernetes::KIND))].into());
+    ledger.record(&step, &[("conf", Some(&source_kubernetes::KIND))].into(), &Default::default());
     let sources = ledger.sources.iter();
     sources.flat_map(|(name, it)| it.outdated_findings(&context(name))[0].clone()).collect()
 }

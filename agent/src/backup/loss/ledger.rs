@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use backup::source::loss::{Comparison, Damage};
 use bundle::Item;
 use serde::{Deserialize, Serialize};
+use sources::history::is_undecrypted;
 
 use super::ages::NameAges;
 
@@ -56,6 +57,9 @@ pub(super) struct SourceLedger {
     sizes: Vec<EarlierSize>,
     /// Whether the last backup could not list the source's items, as with a Vault whose keys are missing.
     is_opaque: bool,
+    /// While the agent cannot decrypt the source's snapshots, the last backup before them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) before_undecrypted: Option<u64>,
     /// The mass deletions and mass overwrites, oldest first.
     pub(super) incidents: Vec<LossIncident>,
     #[serde(default)]
@@ -130,6 +134,12 @@ impl SourceLedger {
             && self.emptied.sizes.is_empty()
     }
 
+    /// Records a step that starts at the last backup before the undecrypted ones.
+    pub(super) fn record_across_undecrypted(&mut self, step: &SourceTransition<'_>) {
+        self.is_opaque = false;
+        self.record(step);
+    }
+
     /// Records a step, and opens, updates or ends incidents.
     pub(super) fn record(&mut self, step: &SourceTransition<'_>) {
         let mut routine = Vec::new();
@@ -184,6 +194,8 @@ impl SourceLedger {
         if is_hidden && step.is_complete() {
             self.emptied.sizes.remove(&SourcePart::Whole);
         }
+        self.before_undecrypted = is_undecrypted(step.live.iter().copied())
+            .then(|| self.before_undecrypted.unwrap_or(step.from));
         let is_opaque = is_hidden || !step.is_complete() && step.items().next().is_none();
         if std::mem::replace(&mut self.is_opaque, is_opaque) || is_opaque {
             return Vec::new();

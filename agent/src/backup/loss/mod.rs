@@ -37,13 +37,14 @@ use proto::env::Env;
 use proto::{ApiError, v1};
 use proto_types::Code;
 use serde::{Deserialize, Serialize};
+use sources::history::is_undecrypted;
 use tokio::sync::Notify;
 
 use super::BackupError;
 use super::findings_client::FindingsClient;
 use super::previous::{BackupHead, BundleLoader, PreviousBackup};
 use crate::config::Config;
-use diff::{Sample, SampleResult};
+use diff::{Sample, SampleResult, of_source};
 use ledger::SourceLedger;
 use reader::{BackupReader, list_backups};
 use review::RequirementCache;
@@ -91,6 +92,9 @@ struct LossLedger {
 /// The kind of each configured source.
 type SourceKinds<'a> = BTreeMap<&'a str, Option<&'static SourceKind>>;
 
+/// For each source that is decrypted again, the last backup that listed its items, and its changes since.
+type ResumedSources = BTreeMap<String, (u64, ItemDiff)>;
+
 impl LossLedger {
     /// Returns whether an earlier installation may have made this backup. A new ledger starts at the
     /// newest backup, and does not replay a cluster's first one.
@@ -98,16 +102,25 @@ impl LossLedger {
         sequence <= self.reported_before.max(1)
     }
 
-    fn record(&mut self, step: &BackupTransition<'_>, kinds: &SourceKinds<'_>) {
+    fn record(
+        &mut self,
+        step: &BackupTransition<'_>,
+        kinds: &SourceKinds<'_>,
+        resumed: &ResumedSources,
+    ) {
         for status in &step.current.source_statuses {
             self.sources.entry(status.source.clone()).or_default();
         }
         self.sources.retain(|source, ledger| {
-            ledger.record(&SourceTransition::new(
-                step,
-                source,
-                kinds.get(source.as_str()).copied().flatten(),
-            ));
+            let kind = kinds.get(source.as_str()).copied().flatten();
+            match resumed.get(source) {
+                Some((from, diff)) => {
+                    let step =
+                        BackupTransition { from: *from, diff: Some(diff), samples: &[], ..*step };
+                    ledger.record_across_undecrypted(&SourceTransition::new(&step, source, kind));
+                }
+                None => ledger.record(&SourceTransition::new(step, source, kind)),
+            }
             kinds.contains_key(source.as_str()) || !ledger.is_unused()
         });
     }
@@ -381,6 +394,36 @@ impl LossCheck<'_> {
         Ok(skip_unreadable(manifest)?.map(Arc::new))
     }
 
+    /// Compares the sources that `backup` has decrypted again with the last kept backup that did.
+    async fn resumed_sources(
+        &self,
+        backup: &v1::Point,
+        current: &Manifest,
+    ) -> Result<ResumedSources, BackupError> {
+        let mut resumed = ResumedSources::new();
+        for (source, ledger) in &self.loss.ledger.sources {
+            let items = of_source(current, source);
+            let is_resumed = !items.is_empty() && !is_undecrypted(items.iter());
+            let last = ledger.before_undecrypted.filter(|it| is_resumed && *it < backup.sequence);
+            let Some(last) = last else { continue };
+            let listed = list_backups(self.loader()?, |it| it.sequence <= last).await?;
+            let Some(earlier) =
+                listed.iter().find(|it| it.sequence <= last && it.lineage == backup.lineage)
+            else {
+                continue;
+            };
+            let manifest = self.read_manifest(&BackupHead::from_wire(earlier)?).await?;
+            let old = manifest.as_ref().map(|it| of_source(it, source));
+            if let Some(old) = old.filter(|old| !is_undecrypted(old.iter())) {
+                resumed.insert(
+                    source.clone(),
+                    (earlier.sequence, ItemDiff::between(old.iter(), items)),
+                );
+            }
+        }
+        Ok(resumed)
+    }
+
     fn loader(&self) -> Result<&BundleLoader<'_>, EncryptError> {
         self.loader.as_ref().ok_or(EncryptError::Lost)
     }
@@ -427,6 +470,10 @@ impl LossCheck<'_> {
             }
             suspects = self.find_suspects(&readers, (diff, &results), current).await?;
         }
+        let resumed = match change {
+            Some(_) => self.resumed_sources(backup, current).await?,
+            None => ResumedSources::new(),
+        };
         let from = change
             .as_ref()
             .map_or(backup.sequence.saturating_sub(1), |it| it.before.sequence.get());
@@ -447,7 +494,7 @@ impl LossCheck<'_> {
             watched: &watched,
             is_reinstalled: self.loss.is_mirrored && self.loss.ledger.may_be_inherited(from),
         };
-        self.loss.ledger.record(&step, &kinds);
+        self.loss.ledger.record(&step, &kinds, &resumed);
         self.loss.advance(&after);
         Ok(())
     }

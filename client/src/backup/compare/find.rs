@@ -21,7 +21,7 @@ use sources::history::{ItemVersionRun, NameSearch, TEXT_BYTES_MAX, Timeline};
 
 use super::lifetime::{
     LastGoodBackups, Lifetime, has_children, is_live, lifetimes, match_periods, restorable_index,
-    run_at,
+    run_at, with_last_value,
 };
 use super::scan::{ClusterAnswer, require_fully_read};
 use crate::backup::items::filter::path_of;
@@ -458,7 +458,8 @@ impl FindQuery<'_> {
                 })
             });
             let listed = || runs.iter().find(|run| run.change != ItemChangeKind::Deleted);
-            let Some(run) = live.as_ref().or_else(listed) else { continue };
+            let last_value = live.as_ref().map(|live| with_last_value(runs, live));
+            let Some(run) = last_value.or_else(listed) else { continue };
             let (restorable, caveat) = restorable_index(timeline, &candidates, run);
             let index = restorable.unwrap_or(run.last);
             let contents = defined_namespace(run.item).filter(|_| live.is_some());

@@ -10,7 +10,7 @@ use backup::items::content_query::FieldMatch;
 use backup::text::stored_text;
 use bundle::{Completeness, Item, ItemKey};
 use source_kubernetes::selection_history::live_item;
-use source_vault::{RestorableVersion, version_to_restore};
+use source_vault::{RestorableVersion, newest_version, version_to_restore};
 use sources::history::{ItemVersionRun, RestoreCandidate, RestoreCandidateIndex, Timeline};
 
 use super::undecrypted::UndecryptedBackups;
@@ -225,6 +225,20 @@ pub(super) fn namespace_deletions(timeline: &Timeline) -> Vec<NamespaceDeletion<
         open.retain(|key, _| !ended.contains(key));
     }
     all
+}
+
+/// Returns the run with the last value of an item, given its last `live` one. A version of a secret that was
+/// written and soft-deleted between two backups is only in a later run.
+pub(super) fn with_last_value<'a, 't>(
+    runs: &'a ItemRuns<'t>,
+    live: &'a ItemVersionRun<'t>,
+) -> &'a ItemVersionRun<'t> {
+    let has_later_value = |run: &&ItemVersionRun<'t>| {
+        run.change != ItemChangeKind::Deleted
+            && matches!(version_to_restore(run.item), RestorableVersion::Version(number)
+                if Some(number) > newest_version(live.item))
+    };
+    runs.iter().take_while(|run| run.first < live.last).find(has_later_value).unwrap_or(live)
 }
 
 /// Returns the index of the backup to restore a version from, and a warning about it or the reason

@@ -288,7 +288,7 @@ impl ConfigItemClient<'_> {
         if !self.is_identity() {
             return Ok(None);
         }
-        if live.is_none()
+        if live.is_none_or(|live| live.id != *id)
             && let Some(renamed) = self.identity(*kind, "id", id).await?
         {
             return Ok(Some(format!("renamed to {}; rename it back first", renamed["name"])));

@@ -350,7 +350,8 @@ impl FullVaultRestore<'_> {
             {
                 let message = "this Vault has gained data since an unfinished restore initialized it; the \
                                snapshot was not uploaded";
-                let remedy = "run the same command again, which then treats it as a Vault with existing data";
+                let remedy = "to save that data in a safety file and replace it, repeat the command with --into-other-vault \
+                 and --on-conflict overwrite";
                 return Err(refusal(Code::Conflict, message, remedy));
             }
             self.require_redacted_version(&token).await?;

@@ -151,9 +151,11 @@ impl TargetRestore for FullVaultRestore<'_> {
     }
 
     fn disproves(&self, reason: &str) -> bool {
-        // Version 0.3.0 mistook unencrypted entries for damage.
+        // Version 0.3.0 mistook unencrypted entries for damage, and the user may have keys that the agent lacked.
+        let issues =
+            [issues::DAMAGED, issues::KEYS_WRONG, issues::KEYS_UNAVAILABLE, issues::SEAL_FAILED];
         let catalog = self.backup.opened.as_ref().map(|opened| &opened.catalog);
-        issues::DAMAGED.details().incomplete_reason == Some(reason)
+        issues.iter().any(|it| it.details().incomplete_reason == Some(reason))
             && catalog.is_some_and(|it| it.damaged.is_empty() && it.unopened == 0)
     }
 

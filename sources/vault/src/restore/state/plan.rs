@@ -114,6 +114,7 @@ pub(in super::super) async fn plan<'p>(
         standbys: RunningStandbys::None,
         discovered: Vec::new(),
     };
+    let mut older = None;
     // A safety file has data that the server was already running with.
     if !state.source.backup.is_safety_file() {
         if let (InitialVaultState::Serving(serving), Some(own)) = (&state.start, &state.product)
@@ -133,8 +134,19 @@ pub(in super::super) async fn plan<'p>(
             compatibility::require_version(&state.backup.outline, live, target)
                 .map_err(RestoreError::unchanged)?;
         }
+        let is_older = |it: &ServerProduct| {
+            compatibility::require_version(&state.backup.outline, None, it).is_err()
+        };
+        older = products.into_iter().find(is_older);
     }
     state.decide()?;
+    state.warnings.extend(older.map(|it| {
+        format!(
+            "a node runs the older version {}, and ignores the snapshot's newer settings while it is active, \
+             including access restrictions",
+            escape::plain(&it.version)
+        )
+    }));
     let is_equal = state.line.action == RestoreAction::Unchanged;
     // Only OpenBao's standbys can differ from the active node.
     if let InitialVaultState::Serving(serving) = &state.start

@@ -188,12 +188,10 @@ impl FullVaultRestore<'_> {
             is_openbao: self.is_openbao(),
             catalog: now.opened.as_ref().map(|opened| &opened.catalog),
             standbys: self.standbys,
-            unchecked_versions: self
+            needed_version: self
                 .product
                 .as_ref()
-                .filter(|it| {
-                    it.version.is_empty() && self.replaces_other_vault() && now.members() > 1
-                })
+                .filter(|_| now.members() > 1 && !self.source.backup.is_safety_file())
                 .map(|product| (&self.backup.outline, product)),
         };
         check.run().await

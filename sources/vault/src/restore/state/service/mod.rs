@@ -52,8 +52,8 @@ pub(super) struct ServiceCheck<'a> {
     /// The contents of the current snapshot, if it can be decrypted.
     pub(super) catalog: Option<&'a VaultCatalog>,
     pub(super) standbys: RunningStandbys,
-    /// The restored snapshot and the server's product, if the nodes hid their versions until they joined.
-    pub(super) unchecked_versions: Option<(&'a VaultOutline, &'a ServerProduct)>,
+    /// The snapshot for which every node must be new enough, and the server's product.
+    pub(super) needed_version: Option<(&'a VaultOutline, &'a ServerProduct)>,
 }
 
 /// Returns whether the server or a restore has added a mount, rather than a user.
@@ -316,29 +316,41 @@ impl ServiceCheck<'_> {
         }
     }
 
-    /// Reports the nodes that are too old for the restored data.
+    /// Reports the nodes that are older than the restored data and than another node. A cluster that was
+    /// downgraded as a whole is left alone.
     async fn check_versions(&self, report: &mut ServiceReport) {
-        let Some((backup, product)) = self.unchecked_versions else { return };
-        let (began, expected) =
-            (Instant::now(), self.nodes.members.max(self.nodes.reachable.len()));
-        let members = loop {
+        let Some((backup, product)) = self.needed_version else { return };
+        let (began, is_redacted) = (Instant::now(), product.version.is_empty());
+        let expected = self.nodes.members.max(self.nodes.reachable.len());
+        let mut members = BTreeMap::from_iter(loop {
             match product.of_members(self.active(), self.token).await {
-                Some(listed) if listed.len() < expected && began.elapsed() < LISTING_DELAY_MAX => {
+                Some(listed)
+                    if is_redacted
+                        && listed.len() < expected
+                        && began.elapsed() < LISTING_DELAY_MAX =>
+                {
                     tokio::time::sleep(PAUSE).await;
                 }
                 listed => break listed.unwrap_or_default(),
             }
-        };
+        });
+        if members.len() < expected {
+            for node in &self.nodes.reachable {
+                let own = ServerProduct::of(&node.server).await.filter(|it| !it.version.is_empty());
+                members.extend(own.map(|own| (node.server.address().to_owned(), own)));
+            }
+        }
+        let newest = members.values().map(ServerProduct::release).max();
         for (address, member) in &members {
-            if require_version(backup, None, member).is_err() {
+            if Some(member.release()) < newest && require_version(backup, None, member).is_err() {
                 let cause = format!(
-                    "runs the older version {}, and would ignore newer access restrictions once it is active",
+                    "runs the older version {}, and ignores newer access restrictions while it is active",
                     member.version
                 );
                 report.add(ProblemKind::OlderNode, address, cause);
             }
         }
-        if members.len() < expected {
+        if is_redacted && members.len() < expected {
             report.unchecked.push(
                 "the standbys do not report their versions. Check with `vault operator members` that none \
                  is older than the active node"
