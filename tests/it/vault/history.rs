@@ -153,7 +153,8 @@ async fn vault_loss_among_undecrypted_backups_is_reported_afterward() {
     }
     let last_good = back_up_complete(&agent).await;
     vault.rekey().await;
-    back_up(&agent).await;
+    vault.put(&paths[29], json!({"is": "rotated"})).await;
+    let (rotated, _) = back_up(&agent).await;
     for path in &paths {
         vault.call("DELETE", path, Value::Null).await;
     }
@@ -166,14 +167,16 @@ async fn vault_loss_among_undecrypted_backups_is_reported_afterward() {
         findings.as_array()?.iter().find(|it| it["kind"] == "source-mass-deletion").cloned()
     })
     .await;
-    assert_eq!(finding["held_points"], json!([last_good]), "{finding}");
+    assert_eq!(finding["held_points"], json!([last_good, rotated, undecrypted]), "{finding}");
     let id = finding["loss"]["id"].to_string();
     let output =
         run_with_kek(&agent, &["restore", &agent.cluster, "--loss", &id, "--to-vault"]).await;
     output.assert_refused(name, Code::Partial, &["could not decrypt"]);
-    assert_eq!(vault.get(&paths[29]).await["is"], paths[29]);
+    assert_eq!(vault.get(&paths[29]).await, Value::Null);
 
     // With its keys, an undecrypted backup is as good as any other.
     let whole = ["--to-vault", "--on-conflict", "overwrite", "--vault-keys", text(&keys)];
-    restore(&agent, undecrypted, &whole).await.success();
+    let restored = restore(&agent, rotated, &whole).await.success();
+    assert!(!restored.stdout.contains("lost data before"), "{restored:#?}");
+    assert_eq!(vault.get(&paths[29]).await["is"], "rotated");
 }

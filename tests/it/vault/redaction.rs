@@ -102,7 +102,10 @@ async fn vault_older_standby_is_found_although_versions_are_redacted() {
 
     let repeated = ["--to-vault", "--diff", "--vault-address", &other.addresses().join(",")];
     let repeated = restore(&agent, backup, &repeated).await;
-    assert!(repeated.exit == 6 && repeated.stdout.contains("version 1.19.0"), "{repeated:#?}");
+    assert!(
+        repeated.stdout.contains("runs the older version 1.19.0, and ignores newer"),
+        "{repeated:#?}"
+    );
 
     other.root.clone_from(&vault.root);
     other.call("DELETE", POLICY, Value::Null).await;

@@ -58,6 +58,9 @@ pub(super) struct LossIncident {
     pub(super) is_slow: bool,
     /// Whether it may have happened long before the backup that showed it.
     pub(super) is_late: bool,
+    /// Whether it happened while the agent could not decrypt the source.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) follows_undecrypted: bool,
     /// Whether some deleted items exist again with other content, which a restore has to overwrite.
     pub(super) is_recreated: bool,
     /// When it last grew.
@@ -265,6 +268,10 @@ impl LossIncident {
         let held = self.backups.iter().map(|it| BackupId::new(context.cluster, *it).to_string());
         let held: Vec<String> = held.collect();
         let backups = match (self.is_pruned, &held[..]) {
+            (false, [last_good, .., newest]) if self.follows_undecrypted => format!(
+                "the last good backup is {last_good}, but the later ones up to {newest}, which the agent could \
+                 not decrypt, may have newer versions of the items. Try those first, with their keys"
+            ),
             (false, [last_good, ..]) => format!("the last good backup is {last_good}"),
             _ => {
                 format!("the last good backup was pruned, and the nearest are {}", held.join(", "))

@@ -134,10 +134,20 @@ impl SourceLedger {
             && self.emptied.sizes.is_empty()
     }
 
-    /// Records a step that starts at the last backup before the undecrypted ones.
-    pub(super) fn record_across_undecrypted(&mut self, step: &SourceTransition<'_>) {
-        self.is_opaque = false;
+    /// Records a step that starts at the last backup before the `undecrypted` ones. A loss holds those
+    /// too, because they may have later versions of its items.
+    pub(super) fn record_across_undecrypted(
+        &mut self,
+        step: &SourceTransition<'_>,
+        undecrypted: &[u64],
+    ) {
+        // The items that were added meanwhile may be old.
+        (self.is_opaque, self.ages.was_complete) = (false, false);
         self.record(step);
+        for incident in self.incidents.iter_mut().filter(|it| it.opened_in == step.to) {
+            incident.backups.extend(undecrypted);
+            incident.follows_undecrypted = !undecrypted.is_empty();
+        }
     }
 
     /// Records a step, and opens, updates or ends incidents.

@@ -57,6 +57,8 @@ const LEGACY_FILE: &str = "emptied.json";
 const VERSION: u32 = 1;
 /// A replay compares this many of the newest backups, and one per day before them.
 const REPLAY_NEWEST: usize = 16;
+/// Maximum number of undecrypted backups that a loss among them holds.
+const UNDECRYPTED_HELD_MAX: usize = 32;
 const DAY_MILLIS: u64 = 86_400_000;
 /// Number of samples that are read concurrently, however large they are.
 const CONCURRENT_SAMPLES_MIN: usize = 4;
@@ -92,8 +94,15 @@ struct LossLedger {
 /// The kind of each configured source.
 type SourceKinds<'a> = BTreeMap<&'a str, Option<&'static SourceKind>>;
 
-/// For each source that is decrypted again, the last backup that listed its items, and its changes since.
-type ResumedSources = BTreeMap<String, (u64, ItemDiff)>;
+/// The changes of a source that is decrypted again, since the last backup that listed its items.
+struct ResumedSource {
+    from: u64,
+    diff: ItemDiff,
+    /// Some of the backups in between, including the newest.
+    undecrypted: Vec<u64>,
+}
+
+type ResumedSources = BTreeMap<String, ResumedSource>;
 
 impl LossLedger {
     /// Returns whether an earlier installation may have made this backup. A new ledger starts at the
@@ -114,10 +123,18 @@ impl LossLedger {
         self.sources.retain(|source, ledger| {
             let kind = kinds.get(source.as_str()).copied().flatten();
             match resumed.get(source) {
-                Some((from, diff)) => {
-                    let step =
-                        BackupTransition { from: *from, diff: Some(diff), samples: &[], ..*step };
-                    ledger.record_across_undecrypted(&SourceTransition::new(&step, source, kind));
+                Some(ResumedSource { from, diff, undecrypted }) => {
+                    let step = BackupTransition {
+                        from: *from,
+                        diff: Some(diff),
+                        samples: &[],
+                        checked_ms: 0,
+                        ..*step
+                    };
+                    ledger.record_across_undecrypted(
+                        &SourceTransition::new(&step, source, kind),
+                        undecrypted,
+                    );
                 }
                 None => ledger.record(&SourceTransition::new(step, source, kind)),
             }
@@ -415,10 +432,16 @@ impl LossCheck<'_> {
             let manifest = self.read_manifest(&BackupHead::from_wire(earlier)?).await?;
             let old = manifest.as_ref().map(|it| of_source(it, source));
             if let Some(old) = old.filter(|old| !is_undecrypted(old.iter())) {
-                resumed.insert(
-                    source.clone(),
-                    (earlier.sequence, ItemDiff::between(old.iter(), items)),
+                let between = earlier.sequence + 1..backup.sequence;
+                let all = Vec::from_iter(
+                    listed.iter().map(|it| it.sequence).filter(|it| between.contains(it)),
                 );
+                let undecrypted = all
+                    .chunks(all.len().div_ceil(UNDECRYPTED_HELD_MAX).max(1))
+                    .map(|it| it[0])
+                    .collect();
+                let (from, diff) = (earlier.sequence, ItemDiff::between(old.iter(), items));
+                resumed.insert(source.clone(), ResumedSource { from, diff, undecrypted });
             }
         }
         Ok(resumed)

@@ -162,7 +162,13 @@ pub(crate) async fn find(context: &RestoreContext<'_>) -> Result<Option<LostItem
             && places.any(&is_inside)
         {
             let backups = UndecryptedBackups::of(&timeline, period);
-            session.observer().warn(&backups.warning());
+            let before = timeline.backups.get(period.places.end() + 1).map(|it| {
+                plain(&format!(
+                    ". For the versions from before that time, use --backup {}",
+                    it.info.id()
+                ))
+            });
+            session.observer().warn(&(backups.warning() + &before.unwrap_or_default()));
             let point = backups.newest.id().to_string();
             view.unread.push(UnreadView { point, reason: backups.cause() });
         }

@@ -178,7 +178,14 @@ async fn look_up(
 ) -> Result<Vec<(u64, Option<v1::Finding>)>> {
     let (info, repository) = (opened.info(), context.session.repository()?);
     let (cluster, chosen) = (&info.cluster_name, info.sequence.get());
-    let relevant = findings.iter().filter(|finding| !finding.held_points.contains(&chosen));
+    // An emptied source and its mass deletion are one loss, but only the latter holds later backups.
+    let holds_chosen = |finding: &v1::Finding| {
+        findings.iter().any(|it| {
+            (&it.subject, it.held_points.first()) == (&finding.subject, finding.held_points.first())
+                && it.held_points.contains(&chosen)
+        })
+    };
+    let relevant = findings.iter().filter(|finding| !holds_chosen(finding));
     // A record has one last good backup. A finding of an older agent holds one for each of its losses.
     let held = relevant.flat_map(|it| {
         let is_last_good = |held: &&u64| {

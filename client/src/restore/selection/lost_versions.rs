@@ -53,15 +53,14 @@ pub(super) struct ItemHistories<'t> {
     runs: BTreeMap<&'t ItemKey, Vec<ItemVersionRun<'t>>>,
     /// The paths of each object's owners, as far as they are known.
     pub(super) owners: HashMap<&'t ItemKey, Vec<Vec<u8>>>,
-    /// Whether a recorded loss is restored. It includes the items of a source that is no longer configured,
-    /// and accepts the versions from before undecrypted backups.
-    is_for_loss: bool,
+    /// Whether the items of a source that is no longer configured count as deleted.
+    counts_dropped_sources: bool,
 }
 
 impl<'t> ItemHistories<'t> {
-    pub(super) fn new(timeline: &'t Timeline, is_for_loss: bool) -> Self {
+    pub(super) fn new(timeline: &'t Timeline, counts_dropped_sources: bool) -> Self {
         let runs = timeline.version_runs();
-        Self { timeline, runs, owners: HashMap::new(), is_for_loss }
+        Self { timeline, runs, owners: HashMap::new(), counts_dropped_sources }
     }
 
     /// Returns whether any object was ever terminating.
@@ -162,7 +161,7 @@ impl<'t> ItemHistories<'t> {
     fn would_list(&self, place: usize, item: &Item) -> bool {
         let source = item.key.source.as_str();
         let is_dropped = self.timeline.backups[place].source_status(source).is_none();
-        was_read(self.timeline, place, source) || is_dropped && self.is_for_loss
+        was_read(self.timeline, place, source) || is_dropped && self.counts_dropped_sources
     }
 
     /// Returns every deletion of the `wanted` items and every change of their content.
@@ -189,9 +188,7 @@ impl<'t> ItemHistories<'t> {
                 // The backup that shows a secret as soft-deleted also has its last value.
                 let is_soft_deleted = run_at(listed, shown).is_some_and(is_terminating);
                 let is_known = is_live(run)
-                    && (is_soft_deleted
-                        || self.is_for_loss
-                        || self.timeline.undecrypted_after(run).is_none());
+                    && (is_soft_deleted || self.timeline.undecrypted_after(run).is_none());
                 let places = is_known.then(|| run.last..=self.first_in_same_setting(run));
                 LostVersion {
                     item: run.item,

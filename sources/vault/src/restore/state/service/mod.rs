@@ -322,7 +322,7 @@ impl ServiceCheck<'_> {
         let Some((backup, product)) = self.needed_version else { return };
         let (began, is_redacted) = (Instant::now(), product.version.is_empty());
         let expected = self.nodes.members.max(self.nodes.reachable.len());
-        let mut members = BTreeMap::from_iter(loop {
+        let mut members = loop {
             match product.of_members(self.active(), self.token).await {
                 Some(listed)
                     if is_redacted
@@ -333,14 +333,17 @@ impl ServiceCheck<'_> {
                 }
                 listed => break listed.unwrap_or_default(),
             }
-        });
+        };
         if members.len() < expected {
             for node in &self.nodes.reachable {
+                if members.iter().any(|it| it.0 == node.server.address()) {
+                    continue;
+                }
                 let own = ServerProduct::of(&node.server).await.filter(|it| !it.version.is_empty());
                 members.extend(own.map(|own| (node.server.address().to_owned(), own)));
             }
         }
-        let newest = members.values().map(ServerProduct::release).max();
+        let newest = members.iter().map(|it| it.1.release()).max();
         for (address, member) in &members {
             if Some(member.release()) < newest && require_version(backup, None, member).is_err() {
                 let cause = format!(
