@@ -155,6 +155,7 @@ async fn apply_guards(
     agent_secrets::skip_agent_secrets(objects);
     // The remaining steps depend on the actions of other objects.
     if include.is_empty() {
+        bound_volumes::skip_released(backup, options, objects).await?;
         bound_volumes::skip_unclaimed(backup, options, objects, &pods).await?;
     }
     agent_secrets::report_missing_key_secret(objects, key_secret.as_ref());

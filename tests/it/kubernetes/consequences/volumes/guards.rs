@@ -525,6 +525,34 @@ async fn kubernetes_reattached_volumes_survive_a_repeated_restore_of_deletions()
 }
 
 #[tests::second_tier]
+async fn kubernetes_released_volumes_are_not_offered_to_later_claims() {
+    let name = "kubernetes_released_volumes_are_not_offered_to_later_claims";
+    let Some(shell) = start_cluster(name).await else { return };
+    let simulation = simulate(&shell);
+    let user = User::new(&shell, &simulation, "ledger", "retain");
+    let test = async {
+        user.script(r#"deploy; make "$(disk gone)" "$(disk reused)""#).await;
+        let volumes = user.volumes().await;
+        let released = format!("pv/{} pv/{}", volumes["gone"], volumes["reused"]);
+        user.script(r#"k delete pvc gone reused; make "$(disk reused)""#).await;
+        user.script(&format!(
+            "kubectl wait {released} --for 'jsonpath={{.status.phase}}=Released'; backup"
+        ))
+        .await;
+
+        let command = "restore --kind pv,pvc";
+        let uids = format!("kubectl get {released} -o 'jsonpath={{..claimRef.uid}}'");
+        let before = user.script(&uids).await;
+        assert_eq!(user.script(&format!("{command} >&2; {uids}")).await, before);
+        let report = user.script(&format!("kubectl delete {released}; {command} --backup 1")).await;
+        assert_mentions(report, &["no PVC used it"]);
+        user.script(&format!("lacks pv {}; lacks pv {}", volumes["gone"], volumes["reused"])).await;
+        user.script(&format!("restore --backup 1 {released}; kubectl get {released}")).await;
+    };
+    simulation.run(test).await;
+}
+
+#[tests::second_tier]
 async fn kubernetes_volumes_outlast_any_response_of_flux() {
     let Some(shell) = start_cluster("kubernetes_volumes_outlast_any_response_of_flux").await else {
         return;
@@ -603,9 +631,9 @@ async fn kubernetes_volumes_outlast_any_response_of_flux() {
         assert_eq!(user.policies().await, "Retain");
         user.script("expose").await;
 
-        // Any object can make a release healthy, which matters only if another one waits for it.
+        // Any object can unblock a failing release. An unhealthy one matters only if another waits for it.
         user.script(
-            r#"kubectl create namespace cache; kubectl -n cache create service clusterip cache --tcp 80
+            r#"kubectl create namespace cache; kubectl -n cache create service clusterip cache --tcp 80; kubectl -n cache create secret generic hook
             echo '{apiVersion: helm.toolkit.fluxcd.io/v1, kind: HelmRelease, metadata: {name: cache}, spec: {targetNamespace: cache}}' | flux create -f - --validate=false
             unready='{"status": {"conditions": [{"type": "Ready", "status": "False", "reason": "HealthCheckFailed"}]}}'
             flux patch helmrelease cache --type merge -p "$unready" --subresource status || flux patch helmrelease cache --type merge -p "$unready"
@@ -615,6 +643,9 @@ async fn kubernetes_volumes_outlast_any_response_of_flux() {
         let heal =
             "kubectl -n cache delete service cache; restore --backup 3 service/cache -n cache";
         user.script(heal).await;
+        assert_eq!(user.policies().await, "Retain");
+        let ready = fail.replace("False", "True");
+        user.script(&format!("expose; {ready} --subresource status || {ready}; {heal}")).await;
         assert_eq!(user.policies().await, "Delete");
         let check = r#"flux patch helmrelease app --type merge -p '{"spec": {"healthChecks": [{"name": "cache", "namespace": "cache"}]}}'"#;
         user.script(&format!("{check}; {heal}")).await;
@@ -622,7 +653,34 @@ async fn kubernetes_volumes_outlast_any_response_of_flux() {
         let depend = r#"flux patch helmrelease app --type merge -p '{"spec": {"dependsOn": [{"name": "cache"}]}}'"#;
         user.script(&format!("{depend}; {heal}")).await;
         assert_eq!(user.policies().await, "Retain");
-        user.script("expose; flux delete helmrelease cache").await;
+        let suspend =
+            r#"flux patch helmrelease cache --type merge -p '{"spec": {"suspend": true}}'"#;
+        user.script(&format!("expose; {suspend}; {heal}")).await;
+        assert_eq!(user.policies().await, "Delete");
+        user.script("flux delete helmrelease cache").await;
+
+        // A user who cannot retain volumes is refused only if a revision is waiting for the written namespace.
+        user.script(
+            r#"set_status() { flux patch $1 --type merge -p "{\"status\": $2}" --subresource status || flux patch $1 --type merge -p "{\"status\": $2}"; }
+            echo '{apiVersion: source.toolkit.fluxcd.io/v1, kind: GitRepository, metadata: {name: git}, spec: {}}' | flux create -f - --validate=false
+            echo '{apiVersion: kustomize.toolkit.fluxcd.io/v1, kind: Kustomization, metadata: {name: hooked}, spec: {prune: true, sourceRef: {kind: GitRepository, name: git}}}' | flux create -f - --validate=false
+            k label pvc wal-db-1 kustomize.toolkit.fluxcd.io/name=hooked kustomize.toolkit.fluxcd.io/namespace=shop
+            set_status gitrepository/git '{"artifact": {"revision": "a"}}'
+            set_status kustomization/hooked '{"lastAppliedRevision": "a", "observedGeneration": 2, "conditions": [{"type": "Ready", "status": "False", "message": "Post https://hook.cache.svc:443/: refused"}]}'
+            kubectl -n cache delete secret hook; restore --backup 3 secret/hook -n cache --kubeconfig $NS.kubeconfig; kubectl -n cache delete secret hook
+            set_status gitrepository/git '{"artifact": {"revision": "b"}}'"#,
+        )
+        .await;
+        let limited =
+            user.run("restore --backup 3 secret/hook -n cache --kubeconfig $NS.kubeconfig").await;
+        assert!(!limited.is_success, "{limited:#?}");
+        user.script("! kubectl -n cache get secret hook; flux delete kustomization hooked").await;
+        // A failure with no visible relation to the namespace does not stop that user.
+        user.script(&format!(
+            "{fail} --subresource status || {fail}; restore --backup 3 secret/hook -n cache --kubeconfig $NS.kubeconfig
+            {ready} --subresource status || {ready}"
+        ))
+        .await;
 
         // Flux has added a PVC since the values were deleted.
         user.script(r#"flux delete configmap values; make "$(disk added)"; manage added"#).await;

@@ -197,10 +197,11 @@ impl Reconcilers {
     /// Also counts the objects that can unblock a resource, such as its credentials and permissions.
     fn add_prerequisites(&mut self) {
         self.add_readers(|name, it| named_in(&it["spec"], name.namespace.as_deref()));
-        self.add_readers(awaited_by);
-        let blocked = self.resources.iter().map(|it| (it.0.clone(), self.blocking_inputs(it)));
-        let blocked = BTreeMap::from_iter(blocked);
-        self.add_readers(|name, _| blocked[name].clone());
+        let waiting = self.resources.iter().filter(|it| self.may_deploy(*it));
+        let awaited = waiting
+            .map(|it| (it.0.clone(), [awaited_by(it.0, it.1), self.blocking_inputs(it)].concat()));
+        let awaited = BTreeMap::from_iter(awaited);
+        self.add_readers(|name, _| awaited.get(name).cloned().unwrap_or_default());
         // A reconciler can deploy the values or the source of another.
         for (name, resource) in &self.resources {
             let readers = outputs_of(resource).filter_map(|it| self.readers.get(&it));
@@ -209,6 +210,28 @@ impl Reconcilers {
                 self.readers.entry(own).or_default().extend(readers);
             }
         }
+    }
+
+    /// Returns whether a resource may deploy something new once it is unblocked. A Kustomization does not if
+    /// it has applied its spec to its source's revision, and substitutes no variables from other objects.
+    fn may_deploy(&self, (name, resource): (&ObjectName, &Value)) -> bool {
+        let (spec, status) = (&resource["spec"], &resource["status"]);
+        let source = &spec["sourceRef"];
+        let namespace = source["namespace"].as_str().or(name.namespace.as_deref());
+        let kind = KindName::new(SOURCE_GROUPS[0], text(&source["kind"]));
+        let source = ObjectName {
+            kind,
+            namespace: namespace.map(str::to_owned),
+            name: text(&source["name"]).to_owned(),
+        };
+        let revision = self
+            .resources
+            .get(&source)
+            .and_then(|it| it["status"]["artifact"]["revision"].as_str());
+        let is_current = revision.is_some_and(|it| status["lastAppliedRevision"] == it)
+            && status["observedGeneration"] == resource["metadata"]["generation"]
+            && spec["postBuild"]["substituteFrom"].is_null();
+        spec["suspend"] != true && !is_current
     }
 
     /// Returns the references to the objects that can make a resource's dependencies ready. The health of
@@ -230,7 +253,11 @@ impl Reconcilers {
                 open.extend(deployed.map(|it| it.0.clone()).chain(dependencies(owner.0, owner.1)));
             }
         }
-        unready.into_iter().flat_map(|(name, resource)| health_inputs(name, resource)).collect()
+        // A workload also needs its own dependencies at run time, even if Flux reports them as ready.
+        let needed = Vec::from_iter(unready.iter().flat_map(|it| dependencies(it.0, it.1)));
+        let needed = needed.iter().filter_map(|it| self.resources.get_key_value(it));
+        let all = unready.into_iter().chain(needed);
+        all.flat_map(|(name, resource)| health_inputs(name, resource)).collect()
     }
 
     /// Reads the objects through which the readers of `inputs` could delete volumes, and those in the
@@ -294,6 +321,11 @@ impl Reconcilers {
         Ok(found)
     }
 
+    /// Returns whether a reconciler could respond to a change of the object.
+    fn responds_to(&self, object: &ObjectName) -> bool {
+        self.readers.contains_key(&neighbors_of(object)) || !self.affected_by(&[object]).is_empty()
+    }
+
     /// Returns the reconcilers that read one of these objects, even through a source, and those that they deploy.
     fn affected_by(&self, inputs: &[&ObjectName]) -> Vec<(&ObjectName, &Value)> {
         let waiting = inputs.iter().filter_map(|it| self.readers.get(&neighbors_of(it))).flatten();
@@ -345,11 +377,17 @@ impl Reconcilers {
         deleted.into_iter().filter(|it| decide::is_claim(it)).cloned().collect()
     }
 
-    /// Returns the PVCs that the readers of an object are allowed to delete, by pruning or scaling down.
+    /// Returns the PVCs that the readers of an object are allowed to delete, by pruning, recreating or scaling down.
     fn prunable_claims(&self, input: &ObjectName) -> Vec<ObjectName> {
-        let mut deleted = BTreeSet::new();
-        for (name, live, is_pruned) in self.managed_by(&self.affected_by(&[input])) {
-            deleted.extend(is_pruned.then_some(name));
+        let (mut deleted, affected) = (BTreeSet::new(), self.affected_by(&[input]));
+        for (name, live, is_pruned) in self.managed_by(&affected) {
+            // With `force`, Flux recreates an object whose immutable fields have changed.
+            let is_forced = live["metadata"]["annotations"]["kustomize.toolkit.fluxcd.io/force"]
+                == "enabled"
+                || affected
+                    .iter()
+                    .any(|it| it.1["spec"]["force"] == true && manages(*it, (name, live)));
+            deleted.extend((is_pruned || is_forced).then_some(name));
             if stateful_set::retention(live, "whenScaled") == Some("Delete") {
                 let prefixes = Vec::from_iter(claim_prefixes(live));
                 deleted.extend(self.holders.keys().filter(|it| {

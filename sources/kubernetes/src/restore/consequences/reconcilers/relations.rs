@@ -32,7 +32,7 @@ const RELEASE: &str = "release";
 const ANY_KIND: &str = "*";
 /// The kind and the name in the reference to all prerequisites in a namespace, or outside any.
 const PREREQUISITES: (&str, &str) = ("prerequisites", "*");
-/// The same for all objects in a namespace.
+/// The same for all objects.
 const OBJECTS: (&str, &str) = ("objects", "*");
 
 pub(super) fn is_reconciler(name: &ObjectName) -> bool {
@@ -76,9 +76,10 @@ pub(super) fn references_to(object: &ObjectName) -> impl Iterator<Item = String>
     Vec::from_iter(all.map(|it| reference(it.0, object.namespace.as_deref(), it.1))).into_iter()
 }
 
-/// Returns the reference to all objects in the namespace of this one.
+/// Returns the reference to all objects in the namespace that this one is, or is in.
 pub(super) fn neighbors_of(object: &ObjectName) -> String {
-    reference(OBJECTS.0, object.namespace.as_deref(), OBJECTS.1)
+    let own = object.kind.is("", "Namespace").then_some(&*object.name);
+    reference(OBJECTS.0, own.or(object.namespace.as_deref()), OBJECTS.1)
 }
 
 /// Returns a condition of a Flux resource, unless it is true.
@@ -89,30 +90,64 @@ pub(super) fn unmet_condition<'r>(resource: &'r Value, name: &str) -> Option<&'r
 
 /// Returns the references to the objects that can make a reconciler's workloads healthy.
 pub(super) fn health_inputs(name: &ObjectName, reconciler: &Value) -> Vec<String> {
+    // In these states, it does not look at the cluster.
+    let reason = unmet_condition(reconciler, "Ready").map_or("", |it| text(&it["reason"]));
+    if reconciler["spec"]["suspend"] == true
+        || ["ArtifactFailed", "BuildFailed", "DependencyNotReady"].contains(&reason)
+    {
+        return Vec::new();
+    }
     let checked = elements(&reconciler["spec"]["healthChecks"]).iter();
     let checked = checked.filter_map(|it| it["namespace"].as_str());
     let namespaces = BTreeSet::from_iter(deployed_namespaces((name, reconciler)).chain(checked));
-    let objects = namespaces.into_iter().map(|it| reference(OBJECTS.0, Some(it), OBJECTS.1));
-    objects.chain([reference(PREREQUISITES.0, None, PREREQUISITES.1)]).collect()
+    let scopes = namespaces.into_iter().map(Some).chain([None]);
+    scopes
+        .map(|it| reference(OBJECTS.0, it, OBJECTS.1))
+        .chain(unreachable_services(reconciler))
+        .collect()
+}
+
+/// Returns whether a reconciler may not have applied its newest revision, and keeps trying.
+pub(super) fn is_behind(name: &ObjectName, reconciler: &Value) -> bool {
+    let status = &reconciler["status"];
+    // Flux checks the health only after it has pruned. It is also not ready while it repeats that check,
+    // or applies the same revision again.
+    let is_repeating = unmet_condition(reconciler, "Healthy").is_some()
+        || status["lastAppliedRevision"]
+            .as_str()
+            .is_some_and(|it| status["lastAttemptedRevision"] == it);
+    let is_checking = |ready: &Value| {
+        ready["reason"] == "HealthCheckFailed" || ready["status"] == "Unknown" && is_repeating
+    };
+    is_reconciler(name)
+        && (["Running", "Failed", "Error"].contains(&sync_phase(reconciler))
+            || unmet_condition(reconciler, "Ready").is_some_and(|it| !is_checking(it)))
+}
+
+fn sync_phase(application: &Value) -> &str {
+    text(&application["status"]["operationState"]["phase"])
 }
 
 /// Returns the references to the objects that a reconciler may be waiting for before it prunes.
 pub(super) fn awaited_by(name: &ObjectName, reconciler: &Value) -> Vec<String> {
-    // Flux checks the health only after it has pruned, and is not ready while it repeats a check.
-    let is_checking = |ready: &Value| {
-        ready["reason"] == "HealthCheckFailed"
-            || ready["status"] == "Unknown" && unmet_condition(reconciler, "Healthy").is_some()
-    };
-    let is_failing = match text(&reconciler["status"]["operationState"]["phase"]) {
-        // Argo CD checks the health between sync waves.
-        "Running" => return health_inputs(name, reconciler),
-        "Failed" | "Error" => true,
-        _ => unmet_condition(reconciler, "Ready").is_some_and(|it| !is_checking(it)),
-    };
+    // Argo CD checks the health between sync waves.
+    if sync_phase(reconciler) == "Running" {
+        return health_inputs(name, reconciler);
+    }
     let scopes = deployed_namespaces((name, reconciler)).map(Some);
     let scopes = scopes.chain([name.namespace.as_deref(), None]);
-    let scopes = scopes.filter(|_| is_failing && is_reconciler(name));
-    scopes.map(|it| reference(PREREQUISITES.0, it, PREREQUISITES.1)).collect()
+    let scopes = scopes.filter(|_| is_behind(name, reconciler));
+    let prerequisites = scopes.map(|it| reference(PREREQUISITES.0, it, PREREQUISITES.1));
+    prerequisites.chain(unreachable_services(reconciler)).collect()
+}
+
+/// Returns the references to the namespaces of the Services in a reconciler's error, such as an admission
+/// webhook at `https://NAME.NAMESPACE.svc`.
+fn unreachable_services(reconciler: &Value) -> impl Iterator<Item = String> {
+    let error = unmet_condition(reconciler, "Ready").map_or("", |it| text(&it["message"]));
+    let hosts = error.split("://").skip(1).filter_map(|url| url.split([':', '/']).next());
+    let namespaces = hosts.filter_map(|host| Some(host.strip_suffix(".svc")?.rsplit_once('.')?.1));
+    namespaces.map(|it| reference(OBJECTS.0, Some(it), OBJECTS.1))
 }
 
 /// Returns the resources that must be ready before Flux reconciles this one.

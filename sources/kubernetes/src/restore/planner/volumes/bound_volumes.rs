@@ -3,15 +3,17 @@
 //! Existing volumes keep the settings that they have acquired. A volume whose PVC is skipped is
 //! also skipped, because the next PVC of that name would bind to it.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use backup::opened::OpenedBackup;
 use backup::patterns::Patterns;
 use backup::restore::{RestoreAction, contents};
+use bundle::{Completeness, ItemKey, SourceStatus};
 use serde_json::{Value, json};
 
 use crate::api::ApiFailure;
+use crate::loss::selected_paths;
 use crate::objects::name::ObjectName;
 use crate::objects::{managed_fields, normalize, terminating};
 use crate::restore::apply::compare::ObjectObservation;
@@ -22,6 +24,8 @@ use crate::restore::{KubeOptions, KubeRestoreError};
 
 const PVC_SKIPPED_REASON: &str =
     "its PVC is skipped, and the next PVC with that name would bind to it";
+
+const RELEASED_REASON: &str = "no PVC used it at the time of the backup, and the next PVC with its old name would get its data";
 
 /// Copies the live object's lasting settings into the planned object, and returns the
 /// updated observation.
@@ -98,6 +102,56 @@ pub(crate) async fn skip_erased(plan: &mut KubePlan) {
 pub(crate) fn claim(volume: &PlannedObject) -> Option<ObjectName> {
     volume.name.kind.is("", "PersistentVolume").then_some(())?;
     terminating::claim(&volume.name, &serde_json::from_slice(&volume.bytes).ok()?)
+}
+
+/// Skips the volumes that were released at the time of the backup. A backup has neither their phase nor
+/// the UID of their PVC, so they would be restored as reserved for that name.
+pub(crate) async fn skip_released(
+    backup: &OpenedBackup,
+    options: &KubeOptions,
+    objects: &mut [PlannedObject],
+) -> Result<(), KubeRestoreError> {
+    let manifest = backup.manifest();
+    let is_selected = |it: &&SourceStatus| {
+        it.state == Completeness::Complete
+            && options.choice.sources.as_ref().is_none_or(|all| all.contains(&it.source))
+    };
+    let sources = manifest.source_statuses.iter().filter(is_selected);
+    let sources = sources
+        .filter_map(|it| Some((&it.source, selected_paths(manifest.metadata.get(&it.source)?))));
+    let sources = Vec::from_iter(sources);
+    let (mut released, mut claims) = (Vec::new(), Vec::new());
+    for (index, volume) in objects.iter().enumerate() {
+        let is_freed = volume.action == RestoreAction::Create || volume.target.is_released;
+        let Some(claim) = claim(volume).filter(|_| is_freed && options.namespaces.is_empty())
+        else {
+            continue;
+        };
+        let place = |source: &String, name: &ObjectName| {
+            let key = ItemKey { source: source.clone(), path: name.to_string().into_bytes() };
+            manifest.items.binary_search_by(|it| it.key.cmp(&key)).ok()
+        };
+        let Some((source, selects)) = sources.iter().find(|it| place(it.0, &volume.name).is_some())
+        else {
+            continue;
+        };
+        match place(source, &claim) {
+            Some(item) => claims.push((item, index)),
+            None => released.extend(selects(claim.to_string().as_bytes()).then_some(index)),
+        }
+    }
+    let items = Vec::from_iter(BTreeSet::from_iter(claims.iter().map(|it| it.0)));
+    let contents = contents(backup, &items).await?;
+    for (item, index) in claims {
+        let claim: Value =
+            contents.get(&item).and_then(|it| serde_json::from_slice(it).ok()).unwrap_or_default();
+        let used = claim["spec"]["volumeName"].as_str();
+        released.extend(used.is_some_and(|it| it != objects[index].name.name).then_some(index));
+    }
+    for index in released {
+        objects[index].skip(ActionGround::Exclusion, RELEASED_REASON);
+    }
+    Ok(())
 }
 
 /// Skips volumes whose PVCs are skipped, or would be if they were selected. `pods` are the Pods in
