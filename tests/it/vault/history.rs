@@ -174,6 +174,14 @@ async fn vault_loss_among_undecrypted_backups_is_reported_afterward() {
     output.assert_refused(name, Code::Partial, &["could not decrypt"]);
     assert_eq!(vault.get(&paths[29]).await, Value::Null);
 
+    let item = ["--to-vault", "--include", &paths[29], "--vault-keys", text(&keys)];
+    let previous = format!("--backup {}@{rotated}", agent.cluster);
+    restore(&agent, undecrypted, &item).await.assert_refused(
+        name,
+        Code::NothingMatches,
+        &[&previous],
+    );
+
     // With its keys, an undecrypted backup is as good as any other.
     let whole = ["--to-vault", "--on-conflict", "overwrite", "--vault-keys", text(&keys)];
     let restored = restore(&agent, rotated, &whole).await.success();

@@ -58,9 +58,8 @@ pub(super) struct LossIncident {
     pub(super) is_slow: bool,
     /// Whether it may have happened long before the backup that showed it.
     pub(super) is_late: bool,
-    /// Whether it happened while the agent could not decrypt the source.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(super) follows_undecrypted: bool,
+    /// The number of backups since the last good one that the agent could not decrypt.
+    pub(super) undecrypted: usize,
     /// Whether some deleted items exist again with other content, which a restore has to overwrite.
     pub(super) is_recreated: bool,
     /// When it last grew.
@@ -268,9 +267,14 @@ impl LossIncident {
         let held = self.backups.iter().map(|it| BackupId::new(context.cluster, *it).to_string());
         let held: Vec<String> = held.collect();
         let backups = match (self.is_pruned, &held[..]) {
-            (false, [last_good, .., newest]) if self.follows_undecrypted => format!(
+            (false, [last_good, .., newest]) if self.undecrypted > 0 => format!(
                 "the last good backup is {last_good}, but the later ones up to {newest}, which the agent could \
-                 not decrypt, may have newer versions of the items. Try those first, with their keys"
+                 not decrypt, may have newer versions of the items. {} Restore from the newest one that has \
+                 the right values, with its keys, and then clear this finding",
+                match held.len() > self.undecrypted {
+                    true => "They are held too.",
+                    false => "Only some of them are held, so the others can be pruned.",
+                }
             ),
             (false, [last_good, ..]) => format!("the last good backup is {last_good}"),
             _ => {

@@ -24,6 +24,8 @@ const ROUTINE_CHANGES: u8 = 3;
 
 /// Limit on the recently changed items that are remembered, and on the lost items that need no further decision.
 const REMEMBERED_MAX: usize = 20_000;
+/// Maximum number of undecrypted backups that a loss holds. A finding can hold 64 backups.
+const UNDECRYPTED_HELD_MAX: usize = 60;
 /// A file or stream must shrink by at least this much.
 const BYTES_MIN: u64 = 64;
 
@@ -145,8 +147,9 @@ impl SourceLedger {
         (self.is_opaque, self.ages.was_complete) = (false, false);
         self.record(step);
         for incident in self.incidents.iter_mut().filter(|it| it.opened_in == step.to) {
-            incident.backups.extend(undecrypted);
-            incident.follows_undecrypted = !undecrypted.is_empty();
+            let step = undecrypted.len().div_ceil(UNDECRYPTED_HELD_MAX).max(1);
+            incident.backups.extend(undecrypted.iter().step_by(step));
+            incident.undecrypted = undecrypted.len();
         }
     }
 

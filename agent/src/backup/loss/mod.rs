@@ -57,8 +57,6 @@ const LEGACY_FILE: &str = "emptied.json";
 const VERSION: u32 = 1;
 /// A replay compares this many of the newest backups, and one per day before them.
 const REPLAY_NEWEST: usize = 16;
-/// Maximum number of undecrypted backups that a loss among them holds.
-const UNDECRYPTED_HELD_MAX: usize = 32;
 const DAY_MILLIS: u64 = 86_400_000;
 /// Number of samples that are read concurrently, however large they are.
 const CONCURRENT_SAMPLES_MIN: usize = 4;
@@ -98,7 +96,7 @@ type SourceKinds<'a> = BTreeMap<&'a str, Option<&'static SourceKind>>;
 struct ResumedSource {
     from: u64,
     diff: ItemDiff,
-    /// Some of the backups in between, including the newest.
+    /// The backups in between, newest first.
     undecrypted: Vec<u64>,
 }
 
@@ -433,13 +431,9 @@ impl LossCheck<'_> {
             let old = manifest.as_ref().map(|it| of_source(it, source));
             if let Some(old) = old.filter(|old| !is_undecrypted(old.iter())) {
                 let between = earlier.sequence + 1..backup.sequence;
-                let all = Vec::from_iter(
+                let undecrypted = Vec::from_iter(
                     listed.iter().map(|it| it.sequence).filter(|it| between.contains(it)),
                 );
-                let undecrypted = all
-                    .chunks(all.len().div_ceil(UNDECRYPTED_HELD_MAX).max(1))
-                    .map(|it| it[0])
-                    .collect();
                 let (from, diff) = (earlier.sequence, ItemDiff::between(old.iter(), items));
                 resumed.insert(source.clone(), ResumedSource { from, diff, undecrypted });
             }

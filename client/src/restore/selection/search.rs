@@ -2,13 +2,15 @@
 
 use crate::restore::NEAREST_ITEM;
 use backup::OpenedBackup;
+use backup::history::items::of_source;
 use backup::history::{self, BackupItems, History, HistoryItemFilter, HistoryReader, SearchDepth};
 use backup::text::escape::plain;
-use bundle::Item;
-use sources::history::ItemNameMatcher;
+use bundle::{Item, SourceStatus};
+use sources::history::{ItemNameMatcher, is_undecrypted};
 
 use super::before_deletion;
 use super::intact_backup::Recommendation;
+use super::parts::needs_decrypted;
 use crate::backup::BackupKey;
 use crate::backup::items::filter::path_of;
 use crate::backup::items::targets::pattern;
@@ -51,6 +53,13 @@ pub(crate) struct UnmatchedRestore<'a> {
 impl UnmatchedRestore<'_> {
     /// Extends the restore's error with where the item can be found.
     pub(crate) async fn explain(&self, error: Error) -> Error {
+        if let Some(previous) = self.before_undecrypted().await {
+            return error.with_remedy(format!(
+                "the agent could not decrypt this backup, so an earlier one may have the last version. To \
+                 try the previous backup, run: {}",
+                self.context.observer.restore_command(&previous)
+            ));
+        }
         let found = before_deletion::search_instead_of(self.context, self.opened).await;
         if let Some(backup) = found.as_ref().and_then(|found| found.backup.as_ref()) {
             return self.recommend(&error, backup);
@@ -122,6 +131,23 @@ impl UnmatchedRestore<'_> {
             found.describe_absence(cluster, "no other backup")
         );
         Error::new(error.code(), plain(&text)).with_remedy(plain(&found.remedy(cluster)))
+    }
+
+    /// Returns the ID of the previous backup if the agent could not decrypt this one. The
+    /// history does not show which of such backups has an item.
+    async fn before_undecrypted(&self) -> Option<String> {
+        let (info, manifest) = (self.opened.info(), self.opened.manifest());
+        let is_hidden = |it: &SourceStatus| {
+            needs_decrypted(&self.context.request, it)
+                && is_undecrypted(of_source(&manifest.items, &it.source).iter())
+        };
+        if self.context.backup.is_file() || !manifest.source_statuses.iter().any(is_hidden) {
+            return None;
+        }
+        let repository = self.context.session.repository().ok()?;
+        let backups =
+            repository.backup_infos(&info.cluster_name, Some(info.committed_ms)).await.ok()?;
+        backups.iter().find(|it| it.sequence < info.sequence).map(|it| it.id().to_string())
     }
 
     /// Extends the error with the backup that has the selection, and the command that restores it.

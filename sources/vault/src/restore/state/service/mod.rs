@@ -316,8 +316,8 @@ impl ServiceCheck<'_> {
         }
     }
 
-    /// Reports the nodes that are older than the restored data and than another node. A cluster that was
-    /// downgraded as a whole is left alone.
+    /// Reports the nodes that are older than the restored data and than another node. It is no problem if all
+    /// nodes were downgraded.
     async fn check_versions(&self, report: &mut ServiceReport) {
         let Some((backup, product)) = self.needed_version else { return };
         let (began, is_redacted) = (Instant::now(), product.version.is_empty());
