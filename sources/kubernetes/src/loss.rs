@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use backup::source::loss::{
-    Comparison, Damage, GroupScope, Groups, LossRules, ObjectRole, ObjectRules, PathTest, compare,
+    Comparison, Damage, GroupScope, Groups, LossRules, ObjectRole, ObjectRules, compare,
 };
 use backup::source::loss_scope::ItemPlace;
 use bundle::{Item, ItemKind};
@@ -48,17 +48,9 @@ pub(crate) const RULES: LossRules = LossRules {
         selection: |metadata| {
             KindCatalog::decode(metadata).describe_selection().unwrap_or_default()
         },
-        selects: selected_paths,
+        selects: |metadata| KindCatalog::decode(metadata).selected_paths(),
     }),
 };
-
-/// Returns a predicate for the paths that a backup with this metadata is known to have selected.
-pub(crate) fn selected_paths(metadata: &[u8]) -> PathTest {
-    let catalog = KindCatalog::decode(metadata);
-    let recorded = catalog.selection().filter(|it| it.labels.is_empty());
-    let policy = recorded.and_then(|it| it.policy());
-    Box::new(move |path| policy.as_ref().is_some_and(|it| it.0.selection.chooses(path)))
-}
 
 /// Path prefixes of the objects that hold values.
 const DATA_KINDS: [&[u8]; 2] = [b"core/Secret/", b"core/ConfigMap/"];

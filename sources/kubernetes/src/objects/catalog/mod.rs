@@ -112,6 +112,12 @@ impl KindCatalog {
         self.0.get(&KindName::new("", "Namespace"))?.selection.as_deref()
     }
 
+    /// Returns a predicate for the paths that the agent is known to have selected.
+    pub(crate) fn selected_paths(&self) -> backup::source::loss::PathTest {
+        let policy = self.selection().filter(|it| it.labels.is_empty()).and_then(|it| it.policy());
+        Box::new(move |path| policy.as_ref().is_some_and(|it| it.0.selection.chooses(path)))
+    }
+
     /// Returns the exclude patterns, except the one that the agent adds for its key Secret.
     pub(crate) fn configured_excludes(&self) -> impl Iterator<Item = &str> {
         let own = self.cluster_key_secret().map(|it| it.to_string());

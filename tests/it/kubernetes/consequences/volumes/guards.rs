@@ -664,9 +664,11 @@ async fn kubernetes_volumes_outlast_any_response_of_flux() {
             r#"set_status() { flux patch $1 --type merge -p "{\"status\": $2}" --subresource status || flux patch $1 --type merge -p "{\"status\": $2}"; }
             echo '{apiVersion: source.toolkit.fluxcd.io/v1, kind: GitRepository, metadata: {name: git}, spec: {}}' | flux create -f - --validate=false
             echo '{apiVersion: kustomize.toolkit.fluxcd.io/v1, kind: Kustomization, metadata: {name: hooked}, spec: {prune: true, sourceRef: {kind: GitRepository, name: git}}}' | flux create -f - --validate=false
+            echo '{apiVersion: admissionregistration.k8s.io/v1, kind: ValidatingWebhookConfiguration, metadata: {name: hook},
+                webhooks: [{name: hook.example.com, admissionReviewVersions: [v1], sideEffects: None, clientConfig: {service: {namespace: cache, name: cache}}}]}' | kubectl create -f -
             k label pvc wal-db-1 kustomize.toolkit.fluxcd.io/name=hooked kustomize.toolkit.fluxcd.io/namespace=shop
             set_status gitrepository/git '{"artifact": {"revision": "a"}}'
-            set_status kustomization/hooked '{"lastAppliedRevision": "a", "observedGeneration": 2, "conditions": [{"type": "Ready", "status": "False", "message": "Post https://hook.cache.svc:443/: refused"}]}'
+            set_status kustomization/hooked '{"lastAppliedRevision": "a", "observedGeneration": 2, "conditions": [{"type": "Ready", "status": "False"}]}'
             kubectl -n cache delete secret hook; restore --backup 3 secret/hook -n cache --kubeconfig $NS.kubeconfig; kubectl -n cache delete secret hook
             set_status gitrepository/git '{"artifact": {"revision": "b"}}'"#,
         )
@@ -674,7 +676,19 @@ async fn kubernetes_volumes_outlast_any_response_of_flux() {
         let limited =
             user.run("restore --backup 3 secret/hook -n cache --kubeconfig $NS.kubeconfig").await;
         assert!(!limited.is_success, "{limited:#?}");
-        user.script("! kubectl -n cache get secret hook; flux delete kustomization hooked").await;
+        user.script("! kubectl -n cache get secret hook; kubectl delete validatingwebhookconfiguration hook").await;
+        let own = r#"flux patch kustomization hooked --type merge -p '{"status": {"inventory": {"entries": [{"id": "cache_hook__Secret"}]}}}'"#;
+        user.script(own).await;
+        let limited =
+            user.run("restore --backup 3 secret/hook -n cache --kubeconfig $NS.kubeconfig").await;
+        assert!(!limited.is_success, "{limited:#?}");
+        // A source that cannot fetch may have any revision waiting.
+        let unreachable = r#"flux patch kustomization hooked --type merge -p '{"status": null}'
+            flux patch gitrepository git --type merge -p '{"status": {"conditions": [{"type": "Ready", "status": "False"}]}}'"#;
+        user.script(&format!("{unreachable}; {heal}")).await;
+        assert_eq!(user.policies().await, "Retain");
+        user.script("expose; flux delete kustomization hooked; flux delete gitrepository git")
+            .await;
         // A failure with no visible relation to the namespace does not stop that user.
         user.script(&format!(
             "{fail} --subresource status || {fail}; restore --backup 3 secret/hook -n cache --kubeconfig $NS.kubeconfig

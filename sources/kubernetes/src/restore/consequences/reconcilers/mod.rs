@@ -16,8 +16,8 @@ use serde_json::Value;
 
 use self::relations::{
     BACKED_UP_STATUS, RECONCILERS, awaited_by, dependencies, deployed_namespaces, health_inputs,
-    inputs_of, is_input, is_reconciler, is_remote, manages, named_in, neighbors_of, outputs_of,
-    prunes, references_to, unmet_condition,
+    inputs_of, is_behind, is_input, is_reconciler, is_remote, manages, named_in, neighbors_of,
+    outputs_of, prunes, reaches_cluster, references_to, unmet_condition, webhook_backends,
 };
 use super::join_names;
 use super::scaled_sets::{Scaling, WriteEffect, replicas};
@@ -209,6 +209,25 @@ impl Reconcilers {
             if let Some(own) = references_to(name).next() {
                 self.readers.entry(own).or_default().extend(readers);
             }
+        }
+    }
+
+    /// Counts the backends of admission webhooks as prerequisites of the resources that cannot apply a revision.
+    async fn add_webhooks(&mut self, reader: (&KubePlan, &KubeApi)) {
+        let failing = self
+            .resources
+            .iter()
+            .filter(|it| is_behind(it.0, it.1) && reaches_cluster(it.1) && self.may_deploy(*it));
+        let failing = BTreeSet::from_iter(failing.map(|it| it.0.clone()));
+        if failing.is_empty() {
+            return;
+        }
+        let kinds = ["MutatingWebhookConfiguration", "ValidatingWebhookConfiguration"];
+        let kinds = kinds.map(|it| KindName::new("admissionregistration.k8s.io", it)).to_vec();
+        for backend in
+            list(reader, kinds, &BTreeSet::new()).await.0.values().flat_map(webhook_backends)
+        {
+            self.readers.entry(backend).or_default().extend(failing.iter().cloned());
         }
     }
 

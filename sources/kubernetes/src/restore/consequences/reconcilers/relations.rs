@@ -88,23 +88,23 @@ pub(super) fn unmet_condition<'r>(resource: &'r Value, name: &str) -> Option<&'r
     conditions.find(|it| it["type"] == name && it["status"] != "True")
 }
 
+/// Returns whether a reconciler gets as far as the cluster, so that other objects can affect its result.
+pub(super) fn reaches_cluster(reconciler: &Value) -> bool {
+    let reason = unmet_condition(reconciler, "Ready").map_or("", |it| text(&it["reason"]));
+    reconciler["spec"]["suspend"] != true
+        && !["ArtifactFailed", "BuildFailed", "DependencyNotReady"].contains(&reason)
+}
+
 /// Returns the references to the objects that can make a reconciler's workloads healthy.
 pub(super) fn health_inputs(name: &ObjectName, reconciler: &Value) -> Vec<String> {
-    // In these states, it does not look at the cluster.
-    let reason = unmet_condition(reconciler, "Ready").map_or("", |it| text(&it["reason"]));
-    if reconciler["spec"]["suspend"] == true
-        || ["ArtifactFailed", "BuildFailed", "DependencyNotReady"].contains(&reason)
-    {
+    if !reaches_cluster(reconciler) {
         return Vec::new();
     }
     let checked = elements(&reconciler["spec"]["healthChecks"]).iter();
     let checked = checked.filter_map(|it| it["namespace"].as_str());
     let namespaces = BTreeSet::from_iter(deployed_namespaces((name, reconciler)).chain(checked));
     let scopes = namespaces.into_iter().map(Some).chain([None]);
-    scopes
-        .map(|it| reference(OBJECTS.0, it, OBJECTS.1))
-        .chain(unreachable_services(reconciler))
-        .collect()
+    scopes.map(|it| reference(OBJECTS.0, it, OBJECTS.1)).collect()
 }
 
 /// Returns whether a reconciler may not have applied its newest revision, and keeps trying.
@@ -124,6 +124,15 @@ pub(super) fn is_behind(name: &ObjectName, reconciler: &Value) -> bool {
             || unmet_condition(reconciler, "Ready").is_some_and(|it| !is_checking(it)))
 }
 
+/// Returns whether a source cannot fetch, so that its readers may lack newer revisions.
+pub(super) fn is_failing_source(name: &ObjectName, source: &Value) -> bool {
+    let is_unmet = |it: &Value| it["status"] == "False";
+    let is_failure = |it: &Value| it["type"] == "FetchFailed" && it["status"] == "True";
+    !is_reconciler(name)
+        && (unmet_condition(source, "Ready").is_some_and(is_unmet)
+            || elements(&source["status"]["conditions"]).iter().any(is_failure))
+}
+
 fn sync_phase(application: &Value) -> &str {
     text(&application["status"]["operationState"]["phase"])
 }
@@ -138,15 +147,18 @@ pub(super) fn awaited_by(name: &ObjectName, reconciler: &Value) -> Vec<String> {
     let scopes = scopes.chain([name.namespace.as_deref(), None]);
     let scopes = scopes.filter(|_| is_behind(name, reconciler));
     let prerequisites = scopes.map(|it| reference(PREREQUISITES.0, it, PREREQUISITES.1));
-    prerequisites.chain(unreachable_services(reconciler)).collect()
+    // The state of one of its own objects can make its apply fail. A stalled one does not try again.
+    let is_stalled = |it: &Value| it["type"] == "Stalled" && it["status"] == "True";
+    let retries = is_behind(name, reconciler)
+        && reaches_cluster(reconciler)
+        && !elements(&reconciler["status"]["conditions"]).iter().any(is_stalled);
+    prerequisites.chain(outputs_of(reconciler).filter(|_| retries)).collect()
 }
 
-/// Returns the references to the namespaces of the Services in a reconciler's error, such as an admission
-/// webhook at `https://NAME.NAMESPACE.svc`.
-fn unreachable_services(reconciler: &Value) -> impl Iterator<Item = String> {
-    let error = unmet_condition(reconciler, "Ready").map_or("", |it| text(&it["message"]));
-    let hosts = error.split("://").skip(1).filter_map(|url| url.split([':', '/']).next());
-    let namespaces = hosts.filter_map(|host| Some(host.strip_suffix(".svc")?.rsplit_once('.')?.1));
+/// Returns the references to the namespaces of the Services that a webhook configuration calls.
+pub(super) fn webhook_backends(configuration: &Value) -> impl Iterator<Item = String> {
+    let webhooks = elements(&configuration["webhooks"]).iter();
+    let namespaces = webhooks.filter_map(|it| it["clientConfig"]["service"]["namespace"].as_str());
     namespaces.map(|it| reference(OBJECTS.0, Some(it), OBJECTS.1))
 }
 

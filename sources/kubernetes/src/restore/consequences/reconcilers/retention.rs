@@ -10,8 +10,8 @@ use backup::opened::OpenedBackup;
 use backup::restore::{FailureReason, RestoreAction};
 
 use super::relations::{
-    RECONCILERS, deployed_namespaces, is_behind, is_component, is_input, is_prerequisite,
-    is_reconciler, is_remote,
+    RECONCILERS, deployed_namespaces, is_behind, is_component, is_failing_source, is_input,
+    is_prerequisite, is_reconciler, is_remote,
 };
 use super::{HOLDERS, Reconcilers};
 use crate::objects::catalog::KindCatalog;
@@ -185,14 +185,16 @@ async fn after_writes(
     let selected = plan.objects.iter().filter(|_| is_awaited).map(|it| &it.name);
     let selected = scopes(&Vec::from_iter(selected));
     found.add_prerequisites();
+    found.add_webhooks(reader).await;
     let triggers = changed.iter().filter(|it| components.contains(it) || found.responds_to(it));
     let triggers = BTreeSet::from_iter(triggers.chain(&adopted).map(|it| (*it).clone()));
     let all = Vec::from_iter(found.resources.keys().filter(|_| !components.is_empty()).cloned());
-    // Any write may let a reconciler catch up with Git, as when it repairs a webhook or a database.
-    let behind = found
-        .resources
-        .iter()
-        .filter(|(name, it)| is_behind(name, it) && found.may_deploy((name, it)) && !is_remote(it));
+    // Any write may let a reconciler catch up with Git, as when it repairs a database or the Git server.
+    let behind = found.resources.iter().filter(|(name, it)| {
+        (is_behind(name, it) || is_failing_source(name, it))
+            && found.may_deploy((name, it))
+            && !is_remote(it)
+    });
     let mut behind = Vec::from_iter(behind.map(|it| it.0.clone()));
     // That is too little evidence to stop a user who cannot retain volumes.
     if !behind.is_empty() && (plan.is_for_team || !plan.api.may_patch_volumes().await) {

@@ -13,7 +13,7 @@ use bundle::{Completeness, ItemKey, SourceStatus};
 use serde_json::{Value, json};
 
 use crate::api::ApiFailure;
-use crate::loss::selected_paths;
+use crate::objects::catalog::KindCatalog;
 use crate::objects::name::ObjectName;
 use crate::objects::{managed_fields, normalize, terminating};
 use crate::restore::apply::compare::ObjectObservation;
@@ -117,8 +117,9 @@ pub(crate) async fn skip_released(
             && options.choice.sources.as_ref().is_none_or(|all| all.contains(&it.source))
     };
     let sources = manifest.source_statuses.iter().filter(is_selected);
-    let sources = sources
-        .filter_map(|it| Some((&it.source, selected_paths(manifest.metadata.get(&it.source)?))));
+    let sources = sources.filter_map(|it| {
+        Some((&it.source, KindCatalog::decode(manifest.metadata.get(&it.source)?).selected_paths()))
+    });
     let sources = Vec::from_iter(sources);
     let (mut released, mut claims) = (Vec::new(), Vec::new());
     for (index, volume) in objects.iter().enumerate() {
