@@ -132,7 +132,7 @@ async fn apply_guards(
     identity: &ClusterIdentity,
     snapshots: &SkippedSnapshots,
 ) -> Result<(), KubeRestoreError> {
-    let KubePlan { api, kinds, objects, own_releases, key_secret, .. } = plan;
+    let KubePlan { api, kinds, objects, own_releases, key_secret, warnings, .. } = plan;
     let include = &options.choice.include;
     let items = backup.manifest().items.iter();
     let pods = items.filter(|item| item.key.path.starts_with(b"core/Pod/"));
@@ -154,8 +154,8 @@ async fn apply_guards(
     terminating_objects::skip_terminating(objects, !include.is_empty());
     agent_secrets::skip_agent_secrets(objects);
     // The remaining steps depend on the actions of other objects.
+    warnings.extend(bound_volumes::skip_released(backup, options, objects).await?);
     if include.is_empty() {
-        bound_volumes::skip_released(backup, options, objects).await?;
         bound_volumes::skip_unclaimed(backup, options, objects, &pods).await?;
     }
     agent_secrets::report_missing_key_secret(objects, key_secret.as_ref());

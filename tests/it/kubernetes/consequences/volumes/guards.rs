@@ -531,10 +531,14 @@ async fn kubernetes_released_volumes_are_not_offered_to_later_claims() {
     let simulation = simulate(&shell);
     let user = User::new(&shell, &simulation, "ledger", "retain");
     let test = async {
-        user.script(r#"deploy; make "$(disk gone)" "$(disk reused)""#).await;
+        user.script(r#"deploy; make "$(disk gone)" "$(disk reused)" "$(disk static)""#).await;
         let volumes = user.volumes().await;
         let released = format!("pv/{} pv/{}", volumes["gone"], volumes["reused"]);
-        user.script(r#"k delete pvc gone reused; make "$(disk reused)""#).await;
+        user.script(&format!(
+            "kubectl annotate {released} pv.kubernetes.io/provisioned-by=example.com/disk"
+        ))
+        .await;
+        user.script(r#"k delete pvc gone reused static; make "$(disk reused)""#).await;
         user.script(&format!(
             "kubectl wait {released} --for 'jsonpath={{.status.phase}}=Released'; backup"
         ))
@@ -544,8 +548,19 @@ async fn kubernetes_released_volumes_are_not_offered_to_later_claims() {
         let uids = format!("kubectl get {released} -o 'jsonpath={{..claimRef.uid}}'");
         let before = user.script(&uids).await;
         assert_eq!(user.script(&format!("{command} >&2; {uids}")).await, before);
-        let report = user.script(&format!("kubectl delete {released}; {command} --backup 1")).await;
-        assert_mentions(report, &["no PVC used it"]);
+        let report = user
+            .script(&format!(
+                "kubectl delete {released} pv/{}; {command} --backup 1",
+                volumes["static"]
+            ))
+            .await;
+        assert_mentions(
+            report,
+            &[
+                "were released at the time",
+                &format!("Exclude those that were released: {}", volumes["static"]),
+            ],
+        );
         user.script(&format!("lacks pv {}; lacks pv {}", volumes["gone"], volumes["reused"])).await;
         user.script(&format!("restore --backup 1 {released}; kubectl get {released}")).await;
     };

@@ -11,7 +11,7 @@ use backup::restore::{FailureReason, RestoreAction};
 
 use super::relations::{
     RECONCILERS, deployed_namespaces, is_behind, is_component, is_failing_source, is_input,
-    is_prerequisite, is_reconciler, is_remote,
+    is_prerequisite, is_reconciler, is_remote, unmet_condition,
 };
 use super::{HOLDERS, Reconcilers};
 use crate::objects::catalog::KindCatalog;
@@ -191,7 +191,11 @@ async fn after_writes(
     let all = Vec::from_iter(found.resources.keys().filter(|_| !components.is_empty()).cloned());
     // Any write may let a reconciler catch up with Git, as when it repairs a database or the Git server.
     let behind = found.resources.iter().filter(|(name, it)| {
-        (is_behind(name, it) || is_failing_source(name, it))
+        // After each commit, a resource also waits briefly for dependencies that are ready.
+        let is_queued = unmet_condition(it, "Ready")
+            .is_some_and(|it| it["reason"] == "DependencyNotReady")
+            && found.blocking_inputs((name, it)).is_empty();
+        (is_behind(name, it) && !is_queued || is_failing_source(name, it))
             && found.may_deploy((name, it))
             && !is_remote(it)
     });

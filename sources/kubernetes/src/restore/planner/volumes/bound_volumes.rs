@@ -17,7 +17,7 @@ use crate::objects::catalog::KindCatalog;
 use crate::objects::name::ObjectName;
 use crate::objects::{managed_fields, normalize, terminating};
 use crate::restore::apply::compare::ObjectObservation;
-use crate::restore::plan::{ActionGround, KubePlan, PlannedObject};
+use crate::restore::plan::{ActionGround, KubePlan, PlannedObject, join_names};
 use crate::restore::rules::decide::{self, LiveObjectState};
 use crate::restore::rules::{order, reclaim, volume};
 use crate::restore::{KubeOptions, KubeRestoreError};
@@ -104,41 +104,46 @@ pub(crate) fn claim(volume: &PlannedObject) -> Option<ObjectName> {
     terminating::claim(&volume.name, &serde_json::from_slice(&volume.bytes).ok()?)
 }
 
-/// Skips the volumes that were released at the time of the backup. A backup has neither their phase nor
-/// the UID of their PVC, so they would be restored as reserved for that name.
+/// Skips the volumes that were released at the time of the backup, and returns the warnings. A backup has
+/// neither their phase nor the UID of their PVC, so they would be restored as reserved for that name.
 pub(crate) async fn skip_released(
     backup: &OpenedBackup,
     options: &KubeOptions,
     objects: &mut [PlannedObject],
-) -> Result<(), KubeRestoreError> {
+) -> Result<Vec<String>, KubeRestoreError> {
+    if backup.is_safety_file() || !options.namespaces.is_empty() {
+        return Ok(Vec::new());
+    }
     let manifest = backup.manifest();
     let is_selected = |it: &&SourceStatus| {
-        it.state == Completeness::Complete
-            && options.choice.sources.as_ref().is_none_or(|all| all.contains(&it.source))
+        options.choice.sources.as_ref().is_none_or(|all| all.contains(&it.source))
     };
-    let sources = manifest.source_statuses.iter().filter(is_selected);
-    let sources = sources.filter_map(|it| {
-        Some((&it.source, KindCatalog::decode(manifest.metadata.get(&it.source)?).selected_paths()))
-    });
-    let sources = Vec::from_iter(sources);
-    let (mut released, mut claims) = (Vec::new(), Vec::new());
+    let sources = Vec::from_iter(manifest.source_statuses.iter().filter(is_selected).map(|it| {
+        let metadata = manifest.metadata.get(&it.source).map_or(&[][..], Vec::as_slice);
+        (it, KindCatalog::decode(metadata).selected_paths())
+    }));
+    let place = |status: &SourceStatus, name: &ObjectName| {
+        let key = ItemKey { source: status.source.clone(), path: name.to_string().into_bytes() };
+        manifest.items.binary_search_by(|it| it.key.cmp(&key)).ok()
+    };
+    let (mut released, mut unclear, mut claims) = (Vec::new(), Vec::new(), Vec::new());
     for (index, volume) in objects.iter().enumerate() {
         let is_freed = volume.action == RestoreAction::Create || volume.target.is_released;
-        let Some(claim) = claim(volume).filter(|_| is_freed && options.namespaces.is_empty())
+        let Some(claim) = claim(volume).filter(|_| is_freed) else { continue };
+        let Some((status, selects)) = sources.iter().find(|it| place(it.0, &volume.name).is_some())
         else {
             continue;
         };
-        let place = |source: &String, name: &ObjectName| {
-            let key = ItemKey { source: source.clone(), path: name.to_string().into_bytes() };
-            manifest.items.binary_search_by(|it| it.key.cmp(&key)).ok()
-        };
-        let Some((source, selects)) = sources.iter().find(|it| place(it.0, &volume.name).is_some())
-        else {
-            continue;
-        };
-        match place(source, &claim) {
+        // An admin can reserve a static volume for a PVC that does not exist yet.
+        let was_bound = volume.target.is_released
+            || volume.value()["metadata"]["annotations"]["pv.kubernetes.io/provisioned-by"]
+                .is_string();
+        let would_list =
+            status.state == Completeness::Complete && selects(claim.to_string().as_bytes());
+        match place(status, &claim) {
             Some(item) => claims.push((item, index)),
-            None => released.extend(selects(claim.to_string().as_bytes()).then_some(index)),
+            None if was_bound && would_list => released.push(index),
+            None => unclear.push(index),
         }
     }
     let items = Vec::from_iter(BTreeSet::from_iter(claims.iter().map(|it| it.0)));
@@ -149,10 +154,29 @@ pub(crate) async fn skip_released(
         let used = claim["spec"]["volumeName"].as_str();
         released.extend(used.is_some_and(|it| it != objects[index].name.name).then_some(index));
     }
-    for index in released {
-        objects[index].skip(ActionGround::Exclusion, RELEASED_REASON);
+    if !options.choice.include.is_empty() {
+        unclear.append(&mut released);
     }
-    Ok(())
+    released
+        .iter()
+        .for_each(|index| objects[*index].skip(ActionGround::Exclusion, RELEASED_REASON));
+    released.retain(|index| !objects[*index].target.is_released);
+    let names = |indexes: Vec<usize>| {
+        (!indexes.is_empty())
+            .then(|| join_names(indexes.into_iter().map(|it| &objects[it].name.name)))
+    };
+    let released = names(released).map(|all| {
+        format!(
+            "these PVs are skipped, because they were released at the time of the backup: {all}"
+        )
+    });
+    let unclear = names(unclear).map(|all| {
+        format!(
+            "no PVC in the backup uses these PVs, and the next PVC with the name in their claimRef gets their \
+             data. Exclude those that were released: {all}"
+        )
+    });
+    Ok(released.into_iter().chain(unclear).collect())
 }
 
 /// Skips volumes whose PVCs are skipped, or would be if they were selected. `pods` are the Pods in
