@@ -216,7 +216,16 @@ impl History<'_> {
         }
         self.count("deletions", plan.deleted.len());
         if self.random.u8(..4) > 0 {
-            let done = Cli::finish(command(&[])).await;
+            let mut done = Cli::finish(command(&[])).await;
+            // A StatefulSet can adopt the PVC of a replica that it removes, and would then take it along.
+            // The restore reports that, and advises running it again.
+            if done.stderr.contains("/data-db") && done.stderr.contains(CHANGED_OWNERS) {
+                settled(&self.shell.server).await;
+                let mut repeated = command(&[]);
+                repeated.env("XDG_STATE_HOME", state.join("repeated"));
+                done = Cli::finish(repeated).await;
+                self.count("repetitions", 1);
+            }
             // A CRD that is not part of the plan may lack the field, which is then reported.
             let lacks_field = done.stderr.contains("differs in spec.size");
             assert!(done.exit == 0 || lacks_field, "{}", done.stderr);
@@ -308,6 +317,7 @@ impl History<'_> {
     }
 }
 
+const CHANGED_OWNERS: &str = "(it differs in metadata.ownerReferences)";
 const FORCED: &str = "--on-conflict overwrite --allow-data-loss";
 
 #[derive(PartialEq)]

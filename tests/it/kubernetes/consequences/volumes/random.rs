@@ -222,6 +222,9 @@ impl World for History<'_> {
 
     async fn repair(&mut self) {
         self.user.repair().await;
+        // The deletion has finished. Later advice only has to wait for the operator, which can delete a
+        // restored PVC until its Widget has been restored too.
+        self.user.terminal.repair = "true".to_owned();
     }
 
     async fn inventory(&mut self) -> BTreeSet<String> {
