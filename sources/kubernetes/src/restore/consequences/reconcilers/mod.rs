@@ -15,9 +15,10 @@ use proto_types::LogTime;
 use serde_json::Value;
 
 use self::relations::{
-    BACKED_UP_STATUS, RECONCILERS, awaited_by, dependencies, deployed_namespaces, health_inputs,
-    inputs_of, is_behind, is_input, is_reconciler, is_remote, manages, named_in, neighbors_of,
-    outputs_of, prunes, reaches_cluster, references_to, unmet_condition, webhook_backends,
+    BACKED_UP_STATUS, PART_OF, RECONCILERS, awaited_by, dependencies, deployed_namespaces,
+    health_inputs, inputs_of, is_behind, is_input, is_reconciler, is_remote, manages, named_in,
+    neighbors_of, outputs_of, prunes, reaches_cluster, references_to, unmet_condition,
+    webhook_backends,
 };
 use super::join_names;
 use super::scaled_sets::{Scaling, WriteEffect, replicas};
@@ -117,6 +118,23 @@ async fn list<'n>(
         found.extend(all.into_iter().filter_map(|it| Some((name_of(served, &it)?, it))));
     }
     (found, unread)
+}
+
+/// Returns whether a workload of Flux or Argo CD needs pods and has no ready one. The statuses of their
+/// resources may then be out of date.
+async fn is_stopped((plan, api): (&KubePlan, &KubeApi)) -> bool {
+    let labels = format!("{} in ({})", PART_OF.0, PART_OF.1.join(","));
+    let is_down = |it: &Value| {
+        it["spec"]["replicas"] != 0 && it["status"]["readyReplicas"].as_u64().unwrap_or(0) == 0
+    };
+    for kind in ["Deployment", "StatefulSet"] {
+        let Some(served) = plan.kinds.get(&KindName::new("apps", kind)) else { continue };
+        let listed = Lister::new(api, served, ListSelector::with_labels(&labels)).collect().await;
+        if listed.unwrap_or_default().iter().any(is_down) {
+            return true;
+        }
+    }
+    false
 }
 
 /// Removes the objects that a reconciler deploys from. It could respond to their deletion by pruning.

@@ -24,6 +24,8 @@ const INPUTS: [&str; 6] = [
     "/spec/valuesFrom",
     "/spec/postBuild/substituteFrom",
 ];
+/// The label of the objects that belong to the installation of Flux or Argo CD, and its values.
+pub(super) const PART_OF: (&str, [&str; 2]) = ("app.kubernetes.io/part-of", ["flux", "argocd"]);
 /// The field in which a planned reconciler has its status from the backup.
 pub(super) const BACKED_UP_STATUS: &str = "backedUpStatus";
 /// The kind in the reference of a Helm release.
@@ -49,7 +51,7 @@ pub(super) fn is_input(name: &ObjectName) -> bool {
 /// Returns whether the object belongs to the installation of Flux or Argo CD, on which all of their resources depend.
 pub(super) fn is_component(object: &Value) -> bool {
     let labels = &object["metadata"]["labels"];
-    ["flux", "argocd"].contains(&text(&labels["app.kubernetes.io/part-of"]))
+    PART_OF.1.contains(&text(&labels[PART_OF.0]))
         || !labels["argocd.argoproj.io/secret-type"].is_null()
 }
 

@@ -13,7 +13,7 @@ use super::relations::{
     RECONCILERS, deployed_namespaces, is_behind, is_component, is_failing_source, is_input,
     is_prerequisite, is_reconciler, is_remote, unmet_condition,
 };
-use super::{HOLDERS, Reconcilers};
+use super::{HOLDERS, Reconcilers, is_stopped};
 use crate::objects::catalog::KindCatalog;
 use crate::objects::name::{KindName, ObjectName};
 use crate::objects::{normalize, terminating};
@@ -190,14 +190,16 @@ async fn after_writes(
     let triggers = BTreeSet::from_iter(triggers.chain(&adopted).map(|it| (*it).clone()));
     let all = Vec::from_iter(found.resources.keys().filter(|_| !components.is_empty()).cloned());
     // Any write may let a reconciler catch up with Git, as when it repairs a database or the Git server.
+    let is_stopped = !found.resources.is_empty() && !plan.is_for_team && is_stopped(reader).await;
     let behind = found.resources.iter().filter(|(name, it)| {
         // After each commit, a resource also waits briefly for dependencies that are ready.
         let is_queued = unmet_condition(it, "Ready")
             .is_some_and(|it| it["reason"] == "DependencyNotReady")
             && found.blocking_inputs((name, it)).is_empty();
-        (is_behind(name, it) && !is_queued || is_failing_source(name, it))
-            && found.may_deploy((name, it))
-            && !is_remote(it)
+        let is_waiting = (is_behind(name, it) && !is_queued || is_failing_source(name, it))
+            && found.may_deploy((name, it));
+        let may_be_waiting = is_stopped && is_reconciler(name) && it["spec"]["suspend"] != true;
+        (is_waiting || may_be_waiting) && !is_remote(it)
     });
     let mut behind = Vec::from_iter(behind.map(|it| it.0.clone()));
     // That is too little evidence to stop a user who cannot retain volumes.
