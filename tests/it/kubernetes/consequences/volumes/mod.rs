@@ -42,7 +42,11 @@ async fn start_cluster(test: &str) -> Option<KubeShell> {
 }
 
 fn simulate(shell: &KubeShell) -> Simulation<'_> {
-    Simulation { server: &shell.server, holds_pods: Cell::new(false) }
+    Simulation {
+        server: &shell.server,
+        holds_pods: Cell::new(false),
+        stops_operator: Cell::new(false),
+    }
 }
 
 /// A user who works in one namespace, and waits for the cluster after each command.

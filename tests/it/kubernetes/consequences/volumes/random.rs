@@ -49,6 +49,9 @@ struct History<'a> {
     before_swap: Option<BTreeMap<String, String>>,
     /// Whether a user, rather than a restore, has set a volume to `Retain`.
     has_retained: bool,
+    /// Whether the last advice was to stop a controller. The operator deletes a restored PVC that its
+    /// Widget is too small for.
+    is_operator_blamed: bool,
     counts: &'a mut BTreeMap<&'static str, usize>,
 }
 
@@ -175,6 +178,11 @@ impl History<'_> {
             "{volumes:#?} {now:#?}"
         );
         self.count("rescues");
+        if self.user.simulation.stops_operator.take() {
+            self.user.simulation.settle().await;
+            assert!(intact.is_subset(&self.user.inventory().await), "the operator erased a volume");
+            self.count("operator restarts");
+        }
         if let Some(before) = self.before_swap.take().filter(|_| self.random.bool()) {
             let undone = self.user.run("undo --on-conflict skip").await;
             assert!(undone.is_success || undone.reasons == ["holds-data"], "{undone:#?}");
@@ -217,14 +225,16 @@ impl World for History<'_> {
                 self.before_swap = Some(self.user.volumes().await);
             }
         }
-        self.user.run(command).await
+        let printed = self.user.run(command).await;
+        self.is_operator_blamed = printed.advice.contains("stop the controller");
+        printed
     }
 
     async fn repair(&mut self) {
-        self.user.repair().await;
-        // The deletion has finished. Later advice only has to wait for the operator, which can delete a
-        // restored PVC until its Widget has been restored too.
-        self.user.terminal.repair = "true".to_owned();
+        match self.is_operator_blamed {
+            true => self.user.simulation.stops_operator.set(true),
+            false => self.user.repair().await,
+        }
     }
 
     async fn inventory(&mut self) -> BTreeSet<String> {
@@ -260,6 +270,7 @@ async fn kubernetes_random_restores_rescue_every_volume() {
                     random,
                     before_swap: None,
                     has_retained: false,
+                    is_operator_blamed: false,
                     counts: &mut counts,
                 };
                 for accident in accidents {

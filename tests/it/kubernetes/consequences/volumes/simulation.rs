@@ -17,6 +17,7 @@ pub(super) struct Simulation<'a> {
     pub(super) server: &'a KubeServer,
     /// Whether deleted pods keep running, as they do during their grace period.
     pub(super) holds_pods: Cell<bool>,
+    pub(super) stops_operator: Cell<bool>,
 }
 
 fn name(object: &Value) -> &str {
@@ -142,7 +143,7 @@ impl Simulation<'_> {
             }
         }
         // The operator scales the StatefulSet to the Widget's size, and deletes the PVCs above it.
-        for widget in widgets {
+        for widget in widgets.iter().filter(|_| !self.stops_operator.get()) {
             let Some(set) = sets.iter().find(|it| path("", "", it) == path("", "", widget)) else {
                 continue;
             };
