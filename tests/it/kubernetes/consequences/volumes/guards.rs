@@ -2,7 +2,7 @@
 
 use backup::restore::FailureReason::{Blocked, DataLoss, Denied, Terminating, Unrestorable};
 
-use super::{User, simulate, start_cluster};
+use super::{DELETE_PODS, User, simulate, start_cluster};
 use crate::advice::driver::World;
 use crate::kubernetes::shell::{KubeShell, assert_mentions};
 
@@ -358,7 +358,7 @@ async fn kubernetes_volumes_that_are_not_selected_survive_a_restart_of_their_pod
         let intact = simulation.intact_volumes();
         user.script("k label sts db edited=yes; k delete pvc --all --wait=false").await;
         user.script("restore --backup 1 sts/db -n $NS --on-conflict overwrite --exclude pvc").await;
-        user.stop_pods("k delete pod --all").await;
+        user.stop_pods(DELETE_PODS).await;
         assert_eq!(&intact - &simulation.intact_volumes(), [].into());
 
         // An autoscaler may remove the second replica as soon as it has its volumes again.
@@ -464,7 +464,7 @@ async fn kubernetes_every_endangered_or_lost_volume_is_named() {
         // Only the PV is gone, and the StatefulSet has recreated the PVC.
         let volume = &volumes["data-db-0"];
         user.script(&format!(r#"kubectl patch pv {volume} -p '{{"spec": {{"persistentVolumeReclaimPolicy": "Retain"}}}}'; k delete pvc data-db-0 --wait=false"#)).await;
-        user.script("backup; k delete pod db-0").await;
+        user.script("backup; k delete pod db-0 --wait=false").await;
         user.script(&format!("kubectl delete pv {volume}; backup")).await;
         let plan = user.script("restore --backup 1 sts/db -n $NS --dry-run").await;
         assert_mentions(plan, &["will not have the earlier data", "data-db-0"]);

@@ -33,6 +33,8 @@ operate() {
 }
 volume_of() { k get pvc $1 -o 'jsonpath={.spec.volumeName}'; }
 "#;
+/// kubectl can wait forever for a deleted pod whose successor has the same name.
+const DELETE_PODS: &str = "k delete pods --all --wait=false";
 
 async fn start_cluster(test: &str) -> Option<KubeShell> {
     let shell = start(test, &["example.com".to_owned()]).await?;

@@ -9,7 +9,7 @@ use tests::servers::kube::proxy::{KubeProxy, KubeProxyFault};
 use tests::text;
 use tests::wait::until_true;
 
-use super::{User, simulate, start_cluster};
+use super::{DELETE_PODS, User, simulate, start_cluster};
 use crate::advice::driver::{Ending, Printed, World, follow};
 use crate::kubernetes::shell::assert_mentions;
 
@@ -151,7 +151,7 @@ impl History<'_> {
                 self.run(first.split('`').nth(1).unwrap()).await;
                 // The user may now do anything.
                 if self.random.bool() {
-                    self.user.stop_pods("k delete pods --all").await;
+                    self.user.stop_pods(DELETE_PODS).await;
                 }
                 self.count("previews");
             }
@@ -213,6 +213,7 @@ impl World for History<'_> {
         self.has_retained |= command.contains("kubectl patch pv");
         if command.contains("--reattach-volumes") {
             self.count("replacements");
+            self.before_swap = None;
             if self.random.u8(..3) == 0 {
                 self.interrupt(command).await;
             } else if self

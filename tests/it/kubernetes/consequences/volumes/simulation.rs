@@ -169,7 +169,19 @@ impl Simulation<'_> {
         requests
     }
 
-    /// Returns an object on which a controller or the simulation still has to act.
+    /// Makes the StatefulSet controller retry now. It does not watch PVCs, and its backoff grows to
+    /// 1,000 seconds while one is being deleted.
+    async fn end_backoff(&self, set: &Value) {
+        let mut touched = set.clone();
+        let version = &set["metadata"]["resourceVersion"];
+        touched["status"]["conditions"] =
+            json!([{"type": "Retried", "status": "True", "message": version}]);
+        let path = path("/apis/apps/v1", "statefulsets", set) + "/status";
+        // A conflict means that the set has changed, which has the same effect.
+        let _ = self.server.request("PUT", &path, Some(&touched)).await;
+    }
+
+    /// Returns an object on which a controller or the simulation still has to act, and hastens that.
     async fn unsettled(&self) -> Option<String> {
         let objects = self.read().await;
         let uids: BTreeSet<&str> =
@@ -208,6 +220,9 @@ impl Simulation<'_> {
                 false => set["spec"]["replicas"] != pods.count() && !is_blocked(set),
             }
         });
+        if let Some(set) = set {
+            self.end_backoff(set).await;
+        }
         let namespaces = self.list("/api/v1/namespaces").await;
         let namespace = namespaces.iter().filter(|it| is_terminating(it)).find(|namespace| {
             let mut pods =
