@@ -223,7 +223,8 @@ fn trusting(pem: &[u8]) -> Option<ClientConfig> {
 /// Returns the `Authorization` header for a URL with credentials. The proxy matcher decodes them.
 fn basic_credentials(url: &Uri) -> Option<HeaderValue> {
     let authority = url.authority().filter(|authority| authority.as_str().contains('@'))?;
-    let parsed = Matcher::builder().all(format!("http://{authority}")).build().intercept(url)?;
+    let parsed =
+        Matcher::builder().all(format!("http://{authority}")).build_lossy().intercept(url)?;
     parsed.basic_auth().cloned()
 }
 

@@ -40,7 +40,7 @@ pub fn select(
         (address, names[0])
     };
     let found =
-        Matcher::builder().all(escape_credentials(address.trim())).build().intercept(server);
+        Matcher::builder().all(escape_credentials(address.trim())).build_lossy().intercept(server);
     let is_known =
         |proxy: &Intercept| !proxy.uri().scheme_str().unwrap_or("").starts_with("socks4");
     found.filter(is_known).map(Some).ok_or_else(|| {
@@ -79,7 +79,7 @@ fn is_exempt(server: &Uri, without: &str) -> bool {
         // A leading dot matches subdomains only, not the domain itself.
         let is_itself = name.strip_prefix('.').is_some_and(|rest| rest.eq_ignore_ascii_case(&host));
         // The library matches addresses, CIDR ranges, names and subdomains.
-        let any = Matcher::builder().all("http://proxy").no(name).build();
+        let any = Matcher::builder().all("http://proxy").no(name).build_lossy();
         name == "*" || !is_itself && any.intercept(server).is_none()
     })
 }
