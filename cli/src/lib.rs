@@ -84,6 +84,9 @@ async fn dispatch(cli: Cli, context: &Context) -> Result<()> {
         Command::Pending(verb) => commands::fleet_tasks::pending::run(verb, context).await,
         Command::Policy(verb) => commands::policy::run(verb, context).await,
         Command::Status(arguments) => commands::status::run(arguments, context).await,
+        Command::Checklist(arguments) => {
+            commands::fleet_tasks::checklist::run(arguments, context).await
+        }
         Command::Ui(arguments) => commands::ui::run(arguments, context).await,
         Command::Report(arguments) => commands::fleet_tasks::report::run(&arguments, context).await,
         Command::Backup(verb) => commands::backup::run(verb, context).await,

@@ -90,6 +90,8 @@ pub enum Command {
     Pending(pending::PendingCommand),
     /// Show the health of the fleet and the latest backup of each cluster
     Status(status::StatusArgs),
+    /// Show the precautions that a production fleet should take, or accept them
+    Checklist(crate::commands::fleet_tasks::checklist::ChecklistArgs),
     /// Open the web UI: see the fleet, browse backups and restore
     Ui(crate::commands::ui::UiArgs),
     /// Report each cluster's RPO, last drill, retention and findings, for auditors

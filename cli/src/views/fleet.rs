@@ -101,6 +101,8 @@ pub(crate) trait StatusText {
     /// `now` is wall-clock time. Log time does not advance while nothing is committed, so ages
     /// based on it would make old backups look recent.
     fn describe(&self, zone: &TimeZone, now: LogTime, all: bool) -> String;
+    /// Formats the missing items of the production checklist as one line, if there are any.
+    fn precautions_line(&self) -> String;
     /// Formats the active feature level and the coordinators that block the next one.
     fn level_line(&self) -> String;
     /// Renders the coordinator table and any membership change in progress.
@@ -137,6 +139,7 @@ impl StatusText for StatusView {
             nodes.collect::<Vec<_>>(),
             clusters.collect::<Vec<_>>(),
             findings.collect::<Vec<_>>(),
+            self.precautions_missing,
         ])
     }
 
@@ -184,6 +187,13 @@ impl StatusText for StatusView {
         text.push('\n');
         text.push_str(&self.cluster_rows(zone, now, all));
         text
+    }
+
+    fn precautions_line(&self) -> String {
+        match plain(&self.precautions_missing.join(", ")) {
+            names if names.is_empty() => names,
+            names => format!("missing precautions: {names}; run `strongroom checklist`\n"),
+        }
     }
 
     fn level_line(&self) -> String {

@@ -5,6 +5,7 @@
 #![doc = include_str!("../../examples/fleet_status.rs")]
 //! ```
 
+pub mod checklist;
 pub mod cluster_detail;
 pub mod clusters;
 pub mod discovery;

@@ -15,6 +15,7 @@
 
 mod apply;
 mod catalog;
+mod checklist;
 pub mod codec;
 mod command;
 pub mod finding_kinds;
@@ -36,6 +37,7 @@ pub use catalog::fleet::{
 pub use catalog::listing::CatalogListing;
 pub use catalog::merge::{BucketInventory, CatalogMerge, RecoveredCluster};
 pub use catalog::{CatalogRecord, RecordExtent, RecordName};
+pub use checklist::{ChecklistFacts, Precaution};
 pub use codec::audit_chain::ChainError;
 pub use command::*;
 pub use guarantees::Guarantee;

@@ -97,6 +97,8 @@ struct BundleManagerInner {
     marked_until_ms: AtomicU64,
     /// The elapsed time until which a peer is assumed to use another bucket.
     disputed_until_ms: AtomicU64,
+    /// The elapsed time before which the bucket's versioning is not probed again.
+    versioning_due_ms: AtomicU64,
     /// Held while a request writes the fleet record.
     record_writer: tokio::sync::Mutex<()>,
     ledger: Arc<dyn Ledger>,
@@ -214,6 +216,7 @@ impl BundleManager {
                 scrubs: AtomicU64::new(0),
                 marked_until_ms: AtomicU64::new(0),
                 disputed_until_ms: AtomicU64::new(0),
+                versioning_due_ms: AtomicU64::new(0),
                 record_writer: tokio::sync::Mutex::default(),
                 ledger,
                 inline,

@@ -176,7 +176,7 @@ fn is_wanted(receiver: &ReceiverConfig, state: &State, event: &NotificationEvent
     let FindingScope::Cluster(cluster) = key.scope else {
         // A critical finding leaves the selected clusters unprotected too.
         let is_selected = receiver.selector.is_empty() || reaches(event, Severity::Critical);
-        return is_selected && reaches(event, receiver.min_severity);
+        return is_selected && !key.is_acceptance() && reaches(event, receiver.min_severity);
     };
     let is_redundant = match (event.change, receiver.format) {
         (NotificationType::ClusterDeleted, _) => state.erasures().any(|it| it.1.cluster == cluster),

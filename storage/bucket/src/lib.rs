@@ -77,6 +77,8 @@ pub struct Bucket {
     delete_guard: Option<DeleteGuard>,
     /// Whether this is a view from [`Bucket::at`].
     is_past: bool,
+    /// Whether the last put through any clone returned a version ID.
+    last_put_versioned: Arc<RwLock<Option<bool>>>,
 }
 
 /// Runs before each delete, and returns the reason if the delete must not be sent.
@@ -189,6 +191,7 @@ impl Bucket {
             limits: BucketLimits::default(),
             delete_guard: None,
             is_past: false,
+            last_put_versioned: Arc::default(),
         }
     }
 
@@ -295,10 +298,34 @@ impl Bucket {
 
     fn put(&self, name: &str, bytes: &PutPayload, mode: &PutMode) -> object_store::Result<()> {
         let path = self.path(name);
-        self.write(async |store| {
+        let written = self.write(async |store| {
             let options = PutOptions { mode: mode.clone(), ..PutOptions::default() };
-            store.put_opts(&path, bytes.clone(), options).await.map(drop)
-        })
+            store.put_opts(&path, bytes.clone(), options).await
+        })?;
+        // S3 returns the ID `null` while versioning is suspended.
+        let is_versioned = written.version.is_some_and(|id| !id.is_empty() && id != "null");
+        *self.last_put_versioned.write().unwrap_or_else(PoisonError::into_inner) =
+            Some(is_versioned).filter(|_| self.reports_versions());
+        Ok(())
+    }
+
+    /// Google returns a generation for every write, whether or not it keeps the earlier ones.
+    const fn reports_versions(&self) -> bool {
+        matches!(self.scheme, Scheme::S3 | Scheme::Azure)
+    }
+
+    /// Returns whether the last put created a version, if there was one and the store reports that.
+    pub fn is_versioned(&self) -> Option<bool> {
+        *self.last_put_versioned.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Updates [`Self::is_versioned`] by overwriting an object, unless the store cannot tell.
+    pub fn probe_versioning(&self, name: &str) -> Result<(), BucketError> {
+        if !self.reports_versions() {
+            return Ok(());
+        }
+        let written = self.put(name, &PutPayload::from_static(b"probe\n"), &PutMode::Overwrite);
+        written.map_err(|error| self.failed(BucketOperation::Write, name, error))
     }
 
     /// Puts an object of up to a few megabytes, unless one with this name exists.

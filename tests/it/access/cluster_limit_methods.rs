@@ -43,7 +43,8 @@ fn expectation(service: &str, method: &str) -> Expectation {
              ListWaitingActs HoldPoint ListHolds ListActs RecordBackupUse ListEnrolments Revoke
              RenewCertificate GetAuthority GetKeyStatus OrderKeys GetPolicies JudgePoints CreateTask
              GetTask ListTasks CancelTask ListClusterHistories RegisterPersonalKey GetAccessLog
-             ListAccess CheckDrillTarget OpenBackup ReadRanges CreateReleasableHold ReleaseHold",
+             ListAccess CheckDrillTarget OpenBackup ReadRanges CreateReleasableHold ReleaseHold
+             GetChecklist",
         ) =>
         {
             Filtered
@@ -57,7 +58,7 @@ fn expectation(service: &str, method: &str) -> Expectation {
              SetActDelay ListErasures VerifyAudit ExportAudit CreateEnrolToken DecideEnrolment
              SetClusterLimit SucceedAuthority EndAuthority RotateRecovery AttestShare RecordKeys
              BeginLineage CheckPolicies ApplyPolicies LabelCluster UpdateTask GetClusterSet
-             PreviewTime TestNotifications AppendAccessEntry PublishReadKeys",
+             PreviewTime TestNotifications AppendAccessEntry PublishReadKeys UpdateChecklist",
         ) =>
         {
             Refused

@@ -29,7 +29,7 @@ fn is_refused(service: &str, method: &str) -> bool {
             "RegisterCluster AddNode PromoteNode RemoveNode AbandonChange TransferLeader MoveNode
              CreateJoinToken ConfirmTime PreviewTime SetBundleHome SetActDelay SetClusterLimit
              SucceedAuthority EndAuthority RotateRecovery ReplaceWraps OrderKeys ApproveLineage
-             AppendAccessEntry RenewCertificate Revoke TestNotifications",
+             AppendAccessEntry RenewCertificate Revoke TestNotifications UpdateChecklist",
         ) =>
         {
             true
@@ -49,7 +49,8 @@ fn is_refused(service: &str, method: &str) -> bool {
              JudgePoints CreateTask GetTask ListTasks CancelTask ListClusterHistories
              RegisterPersonalKey GetAccessLog ListAccess CheckDrillTarget OpenBackup ReadRanges
              RecordDrill ShareReadKeys SaveSnapshot ScrubNode GetBundleHome ListErasures VerifyAudit
-             ExportAudit AttestShare CheckPolicies GetClusterSet CreateReleasableHold ReleaseHold",
+             ExportAudit AttestShare CheckPolicies GetClusterSet CreateReleasableHold ReleaseHold
+             GetChecklist",
         ) =>
         {
             false

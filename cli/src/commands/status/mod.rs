@@ -61,7 +61,7 @@ pub(crate) async fn run(arguments: StatusArgs, context: &Context) -> Result<()> 
 
 fn describe(view: &StatusReportView, all: bool, context: &Context) -> String {
     let tables = view.status.describe(context.now.time_zone(), view.now, all);
-    tables + "\n" + &describe_health(&view.standing, all)
+    tables + "\n" + &view.status.precautions_line() + &describe_health(&view.standing, all)
 }
 
 fn show(view: &StatusReportView, all: bool, context: &Context) -> Result<()> {

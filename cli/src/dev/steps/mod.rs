@@ -12,6 +12,7 @@ use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use client::fleet::checklist::Precaution;
 use client::{Error, Result};
 use proto_types::{ByteCount, ClusterId, Code};
 use serde_json::{Value, json};
@@ -83,6 +84,8 @@ impl Demo<'_> {
         self.fleet = Some(DemoFleet::new(self.context, &self.state, &self.exe)?);
         let fleet = self.fleet()?;
         let status = fleet.start_all().await?;
+        let items = Precaution::ALL.iter().map(|it| it.name);
+        self.runner.run(["checklist", "accept"].into_iter().chain(items)).await?;
         let leader = status.nodes.iter().find(|node| node.leader);
         let leader = leader.map_or_else(String::new, |node| node.name.clone());
         self.reporter.report(&format!(

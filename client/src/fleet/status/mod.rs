@@ -19,6 +19,7 @@ use serde::Serialize;
 use self::health_summary::HealthSummary;
 use crate::backup::BackupView;
 use crate::datetime::{self, format_millis};
+use crate::fleet::checklist;
 use crate::fleet::clusters::ClusterView;
 use crate::fleet::findings::FindingView;
 use crate::fleet::policies::protection;
@@ -158,6 +159,10 @@ pub struct StatusView {
     pub clusters: Vec<ClusterStatusView>,
     /// Open findings.
     pub findings: Vec<FindingView>,
+    /// The items of the production checklist that are missing, and not accepted.
+    pub precautions_missing: Vec<String>,
+    /// Those that could not be checked, and are not accepted.
+    pub precautions_unknown: Vec<String>,
 }
 
 impl From<&v1::GetStatusResponse> for StatusView {
@@ -199,6 +204,8 @@ impl From<&v1::GetStatusResponse> for StatusView {
             cluster_limit: Some(status.cluster_limit.clone()).filter(|limit| !limit.is_empty()),
             clusters: status.clusters.iter().map(cluster_status).collect(),
             findings: status.findings.iter().map(FindingView::from).collect(),
+            precautions_missing: checklist::names_in("missing", &status.checklist),
+            precautions_unknown: checklist::names_in("unknown", &status.checklist),
         }
     }
 }

@@ -37,6 +37,16 @@ pub struct FindingKey {
     pub loss: u64,
 }
 
+/// The kind of the fleet findings that store the accepted items of the production checklist.
+pub(crate) const ACCEPTANCE_KIND: &str = "precaution-accepted";
+
+impl FindingKey {
+    /// Returns whether it stores an acceptance, which users never see as a finding.
+    pub fn is_acceptance(&self) -> bool {
+        self.scope == FindingScope::Fleet && self.kind == ACCEPTANCE_KIND
+    }
+}
+
 /// A problem or notice for users.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {

@@ -187,9 +187,10 @@ impl State {
         self.sessions.get(id)
     }
 
-    /// Returns all open findings, ordered by scope, kind and subject.
+    /// Returns all open findings, ordered by scope, kind and subject. Omits the checklist's acceptances.
     pub fn findings(&self) -> impl Iterator<Item = (&FindingKey, &Finding)> {
-        self.findings.iter().map(|(key, finding)| (key, finding.as_ref()))
+        let listed = self.findings.iter().filter(|(key, _)| !key.is_acceptance());
+        listed.map(|(key, finding)| (key, finding.as_ref()))
     }
 
     /// Returns the queue of notification events.

@@ -17,6 +17,7 @@ pub(crate) mod migration;
 pub(crate) mod probe;
 mod scrub;
 pub(crate) mod unreadable;
+mod versioning;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -2,6 +2,7 @@
 //! scrubbing.
 
 mod bundle_location;
+mod checklist;
 mod client_addresses;
 pub(super) mod lists;
 mod snapshot;
@@ -103,6 +104,7 @@ impl FleetService {
             clock_ms: self.0.env.clock.now().as_millis().saturating_sub_signed(offset_ms),
             has_policies: state.policies().is_some_and(|policies| !policies.list.is_empty()),
             cluster_limit: limit.map(ToString::to_string).unwrap_or_default(),
+            checklist: self.0.checklist(state),
         })
     }
 
@@ -157,6 +159,10 @@ grpc_service!(Fleet for FleetService {
         -> ReceiverStreamOf<v1::SnapshotPart> as "SaveSnapshot";
     fn clear_finding(v1::ClearFindingRequest)
         -> v1::ClearFindingResponse as "ClearFinding", Filtered;
+    fn get_checklist(v1::GetChecklistRequest)
+        -> v1::GetChecklistResponse as "GetChecklist", Filtered;
+    fn update_checklist(v1::UpdateChecklistRequest)
+        -> v1::UpdateChecklistResponse as "UpdateChecklist";
     fn set_bundle_home(v1::SetBundleHomeRequest) -> v1::SetBundleHomeResponse as "SetBundleHome";
     fn get_bundle_home(v1::GetBundleHomeRequest)
         -> v1::GetBundleHomeResponse as "GetBundleHome", Filtered;
@@ -347,9 +353,31 @@ impl FleetService {
         if key.kind == RESTORED.name && state.keeps_earlier_generations() {
             caller.require_user("resume pruning after a recovery", Role::Admin)?;
         }
+        if key.is_acceptance() {
+            caller.require_user("update the checklist", Role::Admin)?;
+        }
         let command = Command::ClearFinding(ClearFinding { key });
         self.0.write(message.write_id.as_ref(), command).await?;
         Ok(v1::ClearFindingResponse {})
+    }
+
+    async fn get_checklist(
+        &self,
+        request: Request<v1::GetChecklistRequest>,
+    ) -> Result<v1::GetChecklistResponse, ApiError> {
+        self.0.caller(&request)?.require_user("view the checklist", Role::Viewer)?;
+        let state = self.0.view(request.get_ref().stale).await?.state;
+        self.0.bundle_manager.probe_versioning().await;
+        Ok(v1::GetChecklistResponse { items: self.0.checklist(&state) })
+    }
+
+    async fn update_checklist(
+        &self,
+        request: Request<v1::UpdateChecklistRequest>,
+    ) -> Result<v1::UpdateChecklistResponse, ApiError> {
+        self.0.caller(&request)?.require_user("update the checklist", Role::Admin)?;
+        self.0.set_accepted(&request.get_ref().items, request.get_ref().accepted).await?;
+        Ok(v1::UpdateChecklistResponse {})
     }
 
     async fn set_bundle_home(
