@@ -11,6 +11,7 @@ pub mod files;
 pub mod history;
 pub mod inspect;
 pub mod items;
+pub mod json;
 pub mod keys;
 pub mod label_selector;
 pub mod opened;

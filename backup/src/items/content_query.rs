@@ -134,7 +134,7 @@ impl ContentQuery {
         if self.is_in(value) || layers == 0 {
             return self.is_in(value);
         }
-        if let Ok(json @ (Value::Object(_) | Value::Array(_))) = serde_json::from_str(value) {
+        if let Ok(json @ (Value::Object(_) | Value::Array(_))) = crate::json::parse(value.as_bytes()) {
             return self.is_in_json(&json, layers - 1);
         }
         let unescaped = percent_decode_str(value).decode_utf8_lossy();

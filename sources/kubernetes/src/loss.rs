@@ -123,7 +123,7 @@ fn role(path: &[u8]) -> Option<ObjectRole> {
 }
 
 fn parse(path: &[u8], content: &[u8]) -> Option<(ObjectName, Value)> {
-    Some((ObjectName::parse(path)?, serde_json::from_slice(content).ok()?))
+    Some((ObjectName::parse(path)?, backup::json::parse(content).ok()?))
 }
 
 /// Returns whether the object was blanked without getting a new value, or is a Helm record whose
@@ -212,7 +212,7 @@ fn is_blank(data: &Data) -> bool {
 /// show their deletion. A coordinator replaces its own data, and must not return to an earlier volume.
 fn compare_claims(old: &[u8], new: &[u8]) -> Option<Damage> {
     let (old, new): (Value, Value) =
-        (serde_json::from_slice(old).ok()?, serde_json::from_slice(new).ok()?);
+        (backup::json::parse(old).ok()?, backup::json::parse(new).ok()?);
     let volume = old["spec"]["volumeName"].as_str()?;
     (new["spec"]["volumeName"] != volume && !is_reattached(&old, &new) && !has_own_label(&new))
         .then_some(Damage::Blanked)

@@ -39,7 +39,7 @@ pub(crate) async fn server_version(api: &KubeApi) -> Result<Option<String>, ApiF
         let request = http::Request::get("/version");
         request.body(Vec::new()).map_err(::kube::core::request::Error::BuildRequest)
     };
-    match api.request::<Value>(&operation, get).await {
+    match api.request(&operation, get).await {
         Ok(version) => Ok(version["gitVersion"].as_str().map(str::to_owned)),
         Err(failure) if failure.code() == Code::Unauthenticated => Err(failure),
         Err(_) => Ok(None),

@@ -6,6 +6,7 @@ use std::borrow::Cow;
 use std::fmt;
 
 use ::kube::api::{ListParams, Request};
+use backup::json::ValueSeed;
 use serde::Deserialize;
 use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
@@ -165,7 +166,8 @@ impl Lister {
     }
 
     /// Creates a lister for callers that need only normalized content, which allows the cheaper
-    /// protobuf encoding. An object's `managedFields` may be a string of unparsed JSON.
+    /// protobuf encoding. An object's `managedFields` may be a string of unparsed JSON, and an object
+    /// that is nested too deeply is [cut](backup::json::is_cut).
     pub(crate) fn of_contents(api: &KubeApi, kind: &ServedKind, which: ListSelector) -> Self {
         let mut lister = Self::new(api, kind, which);
         lister.question.schema = ProtobufSchema::of(&kind.name, &kind.version);
@@ -398,7 +400,7 @@ impl<'de, F: FnMut(Value)> Visitor<'de> for ItemsVisitor<'_, F> {
 }
 
 /// Deserializes a value without the field at the given path. An empty path keeps all fields. If
-/// the flag is set, the field is kept as a string of unparsed JSON.
+/// the flag is set, the field is kept as a string of unparsed JSON, and deep values are cut.
 #[derive(Clone, Copy)]
 struct SkipFieldVisitor<'p>(&'p [&'p str], bool);
 
@@ -431,7 +433,8 @@ impl<'de> Visitor<'de> for SkipFieldVisitor<'_> {
                 [on_the_way, path @ ..] if name == *on_the_way => {
                     fields.next_value_seed(SkipFieldVisitor(path, self.1))?
                 }
-                _ => fields.next_value()?,
+                _ if self.1 => fields.next_value_seed(ValueSeed::CUTTING)?,
+                _ => fields.next_value_seed(ValueSeed::WHOLE)?,
             };
             kept.insert(name, value);
         }

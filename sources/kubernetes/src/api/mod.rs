@@ -325,14 +325,14 @@ impl KubeApi {
         &self.client
     }
 
-    /// Sends a request, retries transient failures and deserializes the response.
-    pub(crate) async fn request<T: DeserializeOwned>(
+    /// Sends a request, retries transient failures and parses the response.
+    pub(crate) async fn request(
         &self,
         operation: &RequestDescription,
         request: impl Fn() -> Result<http::Request<Vec<u8>>, ::kube::core::request::Error>,
-    ) -> Result<T, ApiFailure> {
+    ) -> Result<Value, ApiFailure> {
         let bytes = self.request_bytes(operation, request, Vec::new()).await?;
-        serde_json::from_slice(&bytes).map_err(|error| invalid_response(&error))
+        backup::json::parse(&bytes).map_err(|error| invalid_response(&error))
     }
 
     /// Sends a request with retries and returns the raw body, reusing `room` as the buffer.
@@ -428,7 +428,7 @@ impl KubeApi {
             (PatchParams::default().dry_run(), Patch::Merge(serde_json::json!({})));
         let patch =
             || Request::new("/api/v1/persistentvolumes").patch("strongroom-asks", &dry_run, &empty);
-        !matches!(self.request::<Value>(&operation, patch).await, Err(ApiFailure::Forbidden { .. }))
+        !matches!(self.request(&operation, patch).await, Err(ApiFailure::Forbidden { .. }))
     }
 
     /// Runs a request with a short timeout and few retries.
@@ -456,7 +456,7 @@ impl KubeApi {
         let url = format!("/{root}/{version}/namespaces/{namespace}/{plural}");
         match self.with_short_timeout(async |api| api.get(&operation, &url, name).await).await {
             Err(ApiFailure::NotFound) => Ok(None),
-            found => serde_json::from_value(found?).map_err(|error| invalid_response(&error)),
+            found => typed(found?),
         }
     }
 
@@ -492,6 +492,10 @@ impl KubeApi {
         uid.map(str::to_owned)
             .ok_or_else(|| ApiFailure::Answer("the kube-system namespace has no UID".to_owned()))
     }
+}
+
+fn typed<T: DeserializeOwned>(object: Value) -> Result<T, ApiFailure> {
+    serde_json::from_value(object).map_err(|error| invalid_response(&error))
 }
 
 /// Returns the field selector for one name. The names of RBAC objects may contain its operators.

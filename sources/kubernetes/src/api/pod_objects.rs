@@ -36,7 +36,7 @@ impl NamespaceObjects {
         let description = RequestDescription { verb: "get", resource: resource.to_owned() };
         let get = || self.collection(resource).get(name, &GetParams::default());
         match self.api.request(&description, get).await {
-            Ok(object) => Ok(Some(object)),
+            Ok(object) => super::typed(object),
             Err(ApiFailure::NotFound) => Ok(None),
             Err(failure) => Err(failure),
         }
@@ -98,7 +98,7 @@ impl NamespaceObjects {
                 self.collection("configmaps").replace(name, &PostParams::default(), body.clone())
             }
         };
-        self.api.request::<ConfigMap>(&description, write).await.map(drop)
+        self.api.request(&description, write).await.map(drop)
     }
 
     /// Returns the number of pods that a StatefulSet should have, or `None` if it does not exist.

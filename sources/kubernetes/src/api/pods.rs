@@ -31,7 +31,7 @@ impl KubeApi {
         };
         let (how, which) =
             (DeleteParams::default().grace_period(0), ListParams::default().labels(labels));
-        self.request::<Value>(&operation, || pods_in(namespace).delete_collection(&how, &which))
+        self.request(&operation, || pods_in(namespace).delete_collection(&how, &which))
             .await
             .map(drop)
     }
@@ -42,7 +42,7 @@ impl KubeApi {
         let operation =
             RequestDescription { verb: "delete", resource: format!("pods ({namespace})") };
         let delete = || pods_in(namespace).delete(name, &DeleteParams::default());
-        self.request::<Value>(&operation, delete).await.map(drop)
+        self.request(&operation, delete).await.map(drop)
     }
 
     /// Lists the objects of all kinds in the API group, whole or with only their metadata.
@@ -61,7 +61,7 @@ impl KubeApi {
                 true => Request::new(url.clone()).list(&ListParams::default()),
                 false => Request::new(url.clone()).list_metadata(&ListParams::default()),
             };
-            let found = self.request::<Value>(&operation, list).await?;
+            let found = self.request(&operation, list).await?;
             let objects = found["items"].as_array().into_iter().flatten();
             all.extend(objects.filter_map(|it| Some((name_of(kind, it)?, it.clone()))));
         }

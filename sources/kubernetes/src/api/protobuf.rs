@@ -270,7 +270,7 @@ fn manager(message: &[u8]) -> Result<Value> {
                 else {
                     continue;
                 };
-                let fields = serde_json::from_slice(json).map_err(|_| ProtobufDecodeError)?;
+                let fields = backup::json::parse(json).map_err(|_| ProtobufDecodeError)?;
                 manager.insert("fieldsV1".to_owned(), fields);
             }
             (8, field) => put(&mut manager, "subresource", field)?,

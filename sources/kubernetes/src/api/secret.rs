@@ -94,7 +94,7 @@ impl AgentSecret {
     async fn get(&self) -> Result<Option<Secret>, ApiFailure> {
         let get = || Request::new(self.url.clone()).get(&self.name, &GetParams::default());
         match self.api().await.request(&Self::describe_request("get"), get).await {
-            Ok(secret) => Ok(Some(secret)),
+            Ok(secret) => super::typed(secret),
             Err(ApiFailure::NotFound) => Ok(None),
             Err(failure) => Err(failure),
         }
@@ -132,7 +132,7 @@ impl AgentSecret {
             let body = serde_json::to_vec(&secret)
                 .map_err(|error| ApiFailure::Invalid(error.to_string()))?;
             let parameters = PostParams::default();
-            let written: Result<Secret, _> = if is_new {
+            let written = if is_new {
                 let create = || Request::new(self.url.clone()).create(&parameters, body.clone());
                 self.api().await.request(&Self::describe_request("create"), create).await
             } else {

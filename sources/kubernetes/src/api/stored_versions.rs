@@ -101,7 +101,7 @@ impl EarlierVersionObjects {
     ) -> (Cow<'k, ServedKind>, Value) {
         let name = if self.0.is_empty() { None } else { name_of(kind, &object) };
         let fuller = name.and_then(|name| self.0.get(&name.path())).and_then(|(kind, bytes)| {
-            let fuller: Value = serde_json::from_slice(bytes).ok()?;
+            let fuller: Value = backup::json::parse(bytes).ok()?;
             (version_of(&fuller) == version_of(&object)).then(|| (kind.clone(), fuller))
         });
         match fuller {

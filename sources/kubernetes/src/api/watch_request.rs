@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use ::kube::api::{Request, WatchEvent, WatchParams};
+use backup::json::ValueSeed;
 use futures::TryStreamExt;
+use serde::de::{Deserialize, DeserializeSeed, Deserializer};
 use serde_json::Value;
 
 use super::kinds::ServedKind;
@@ -29,6 +31,16 @@ pub(crate) enum WatchUpdate {
     Gone(Value),
 }
 
+/// The object of an event. It is [cut](backup::json::is_cut) if it is nested too deeply.
+#[derive(Clone)]
+struct WatchedObject(Value);
+
+impl<'de> Deserialize<'de> for WatchedObject {
+    fn deserialize<D: Deserializer<'de>>(object: D) -> Result<Self, D::Error> {
+        ValueSeed::CUTTING.deserialize(object).map(Self)
+    }
+}
+
 /// Watches from `version` until the server closes the stream. `version` is updated with each event,
 /// so that the next watch resumes there.
 pub(crate) async fn watch(
@@ -50,7 +62,7 @@ pub(crate) async fn watch(
     let request = Request::new(kind.url(namespace))
         .watch(&parameters, version)
         .map_err(|error| ApiFailure::Invalid(error.to_string()))?;
-    let events = api.client().request_events::<Value>(request);
+    let events = api.client().request_events::<WatchedObject>(request);
     let begun = tokio::time::timeout(START_TIMEOUT, events).await;
     let silent = || ApiFailure::OutOfReach("the watch stopped receiving events".to_owned());
     let events = begun.map_err(|_| silent())?.map_err(|error| failure_of(error, &operation))?;
@@ -62,7 +74,7 @@ pub(crate) async fn watch(
         // The end of the stream also shows that the server is alive.
         each(WatchUpdate::Something);
         let next = next.map_err(|error| failure_of(error, &operation))?;
-        let (object, exists) = match next {
+        let (WatchedObject(object), exists) = match next {
             None => return Ok(()),
             Some(WatchEvent::Bookmark(bookmark)) => {
                 *version = bookmark.metadata.resource_version;

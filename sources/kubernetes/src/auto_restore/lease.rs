@@ -194,7 +194,7 @@ impl RestoreLease {
         let body = self.object(holder).to_string().into_bytes();
         let replace =
             || Request::new(self.url.clone()).replace(NAME, &PostParams::default(), body.clone());
-        match self.api.request::<Value>(&Self::describe_request("update"), replace).await {
+        match self.api.request(&Self::describe_request("update"), replace).await {
             Ok(made) => {
                 self.record_version(&made);
                 Ok(())

@@ -151,7 +151,7 @@ impl WorkloadLease {
             verb: if is_new { "create" } else { "update" },
             resource: format!("leases ({namespace}/{NAME})"),
         };
-        self.api.request::<Value>(&operation, request).await.map(drop)
+        self.api.request(&operation, request).await.map(drop)
     }
 }
 

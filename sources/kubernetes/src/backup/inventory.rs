@@ -30,7 +30,7 @@ pub(crate) struct ClusterInventory {
 impl ClusterInventory {
     /// Adds the item that identifies the cluster.
     pub(crate) fn add_cluster_item(&mut self, content: &[u8]) {
-        let about: serde_json::Value = serde_json::from_slice(content).unwrap_or_default();
+        let about: serde_json::Value = backup::json::parse(content).unwrap_or_default();
         about["kubeSystemUid"].as_str().unwrap_or_default().clone_into(&mut self.uid);
         self.add(CLUSTER_ITEM.to_vec(), ObjectFingerprint::of(content), StorageClass::Config);
     }

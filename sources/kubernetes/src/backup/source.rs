@@ -419,7 +419,7 @@ impl Source for KubernetesSource {
     fn read(&self, entry: &Entry) -> Result<Box<dyn EntryReader + '_>, ReadError> {
         if let Some(content) = self.with_cache(|held| held.contents.remove(&entry.path)) {
             // These are the bytes from which the entry's version was computed.
-            return Ok(reader(content, entry.version));
+            return reader(content, entry.version);
         }
         let mirror = self.mirror.as_ref().filter(|_| !self.with_cache(|held| held.is_of_server));
         let mirrored = mirror.and_then(|mirror| mirror.content(&entry.path));
@@ -428,15 +428,18 @@ impl Source for KubernetesSource {
             None => self.runtime.block_on(self.refetch(&entry.path))?,
         };
         let version = ObjectFingerprint::of(&content.bytes).version;
-        Ok(reader(content, Some(version)))
+        reader(content, Some(version))
     }
 }
 
-fn reader(content: ObjectContent, version: Option<EntryVersion>) -> Box<dyn EntryReader> {
+fn reader<'a>(content: ObjectContent, version: Option<EntryVersion>) -> Result<Box<dyn EntryReader + 'a>, ReadError> {
+    if backup::json::is_cut(&content.bytes) {
+        return Err(ReadError::Unreadable(ErrorKind::InvalidData));
+    }
     let field_managers = content.field_managers();
     let xattrs = terminating::marker(&content.bytes).into_iter().collect();
     let metadata = EntryMetadata { field_managers, xattrs, ..EntryMetadata::of(version) };
-    Box::new(HeldBytes::new(content.bytes, metadata))
+    Ok(Box::new(HeldBytes::new(content.bytes, metadata)))
 }
 
 /// Encodes an object as it is stored in a backup.

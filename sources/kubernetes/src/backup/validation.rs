@@ -44,7 +44,7 @@ pub(crate) async fn validate(input: &ValidationInput<'_>) -> ValidationResult {
 }
 
 fn is_object_at(path: &[u8], content: &[u8]) -> bool {
-    let object: Value = serde_json::from_slice(content).unwrap_or_default();
+    let object: Value = backup::json::parse(content).unwrap_or_default();
     ObjectName::parse(path).is_some_and(|name| {
         object["apiVersion"].is_string()
             && object["kind"] == name.kind.kind

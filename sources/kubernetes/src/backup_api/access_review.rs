@@ -27,7 +27,7 @@ pub(super) fn respond(body: &[u8]) -> HttpResponse {
 
 fn verb(body: &[u8]) -> Option<String> {
     let Some(envelope) = body.strip_prefix(b"k8s\0") else {
-        let review: Value = serde_json::from_slice(body).ok()?;
+        let review: Value = backup::json::parse(body).ok()?;
         let verbs = ["resourceAttributes", "nonResourceAttributes"];
         return verbs.iter().find_map(|it| review["spec"][it]["verb"].as_str().map(str::to_owned));
     };

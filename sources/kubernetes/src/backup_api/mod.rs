@@ -97,7 +97,7 @@ impl BackupApi {
     /// Serves a kind in the version of one of its objects, or in all versions of its CRD if they need
     /// no conversion.
     fn use_versions_of(&mut self, kind: &KindName, content: &[u8]) {
-        let object: Value = serde_json::from_slice(content).unwrap_or_default();
+        let object: Value = backup::json::parse(content).unwrap_or_default();
         let spec = &object["spec"];
         let versions: Vec<&Value> = match object["kind"] == CRD && kind.kind != CRD {
             false => vec![&object["apiVersion"]],
@@ -224,7 +224,7 @@ impl BackupApi {
             let gap = gap.map(|gap| format!(", but {gap}")).unwrap_or_default();
             return Route::Done(not_found(&format!("{qualified} {name:?} not found{gap}")));
         }
-        let body: Value = serde_json::from_slice(&request.body).unwrap_or_default();
+        let body: Value = backup::json::parse(&request.body).unwrap_or_default();
         let is_merge = request.content_type.ends_with("merge-patch+json");
         let patch = match (request.method.as_str(), name) {
             ("GET", _) => None,

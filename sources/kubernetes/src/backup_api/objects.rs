@@ -167,7 +167,7 @@ impl BackupApi {
     /// Builds the response from the contents of [`ObjectRequest::items`], in that order.
     pub fn respond(&self, request: &ObjectRequest, contents: &[&[u8]]) -> HttpResponse {
         let crd = contents.get(request.entries.len());
-        let crd: Value = crd.and_then(|it| serde_json::from_slice(it).ok()).unwrap_or_default();
+        let crd: Value = crd.and_then(|it| backup::json::parse(it).ok()).unwrap_or_default();
         let layout = || TableLayout::new(&request.kind, &request.version, &crd, self.time);
         let table = request.table.as_deref().map(|include| (layout(), include));
         let is_name = |field: &str| matches!(field, "metadata.name" | "metadata.namespace");
@@ -227,7 +227,7 @@ impl BackupApi {
 
     /// Returns an object as clients see it, and whether it has hidden values.
     fn served_object(&self, entry: &ObjectEntry, content: &[u8]) -> Option<(Value, bool)> {
-        let mut object: Value = serde_json::from_slice(content).ok()?;
+        let mut object: Value = backup::json::parse(content).ok()?;
         rollout::remove_recorded(&mut object);
         // Backups omit these fields, and clients need them.
         let metadata = object.get_mut("metadata")?.as_object_mut()?;

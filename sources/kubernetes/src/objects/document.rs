@@ -18,7 +18,7 @@ pub(crate) static RENDERER: DocumentRenderer = DocumentRenderer {
 };
 
 fn document(stored: &DecryptedItem, secrets: SecretDisplay) -> ItemDocument {
-    let object = serde_json::from_slice(&stored.content).ok().filter(Value::is_object);
+    let object = backup::json::parse(&stored.content).ok().filter(Value::is_object);
     let Some((name, mut object)) = ObjectName::parse(&stored.item.key.path).zip(object) else {
         return ItemDocument::of_bytes(&stored.content, true, secrets);
     };

@@ -76,7 +76,7 @@ impl ObjectContent {
         let Ok(entries) = serde_json::from_str::<Vec<ManagedFieldsEntry>>(json) else {
             return Vec::new();
         };
-        let Ok(object) = serde_json::from_slice(&self.bytes) else { return Vec::new() };
+        let Ok(object) = backup::json::parse(&self.bytes) else { return Vec::new() };
         record(object, &entries)
     }
 }

@@ -15,5 +15,5 @@ pub(crate) fn owner_of(namespace: &Value) -> Option<&str> {
 
 /// Returns the owner in the content of a backed-up Namespace.
 pub fn backed_up_owner(content: &[u8]) -> Option<String> {
-    owner_of(&serde_json::from_slice(content).ok()?).map(str::to_owned)
+    owner_of(&backup::json::parse(content).ok()?).map(str::to_owned)
 }

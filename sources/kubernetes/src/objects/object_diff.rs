@@ -49,7 +49,7 @@ fn render_diff(differing: &DifferingItem) -> RenderedChange {
     let DifferingItem { item, old_field_managers, contents, is_key } = differing;
     let parsed = |bytes: &[u8]| match bytes {
         [] => Some(Value::Null),
-        _ => serde_json::from_slice(bytes).ok().filter(Value::is_object),
+        _ => backup::json::parse(bytes).ok().filter(Value::is_object),
     };
     let (Some(name), Some(mut old), Some(mut new)) =
         (ObjectName::parse(&item.key.path), parsed(&contents[0]), parsed(&contents[1]))

@@ -128,7 +128,7 @@ async fn create_namespace(api: &KubeApi, name: &str) -> Result<(), ApiFailure> {
     let operation = RequestDescription { verb: "create", resource: "namespaces".to_owned() };
     let body = json!({"metadata": {"name": name}}).to_string().into_bytes();
     let create = || Request::new("/api/v1/namespaces").create(&PostParams::default(), body.clone());
-    match api.request::<Value>(&operation, create).await {
+    match api.request(&operation, create).await {
         Err(ApiFailure::Conflict(_)) if namespace_exists(api, name).await? => Ok(()),
         Err(ApiFailure::Conflict(_)) => Err(ApiFailure::Conflict(format!(
             "the namespace {name} is being deleted: run the command again when it is gone"

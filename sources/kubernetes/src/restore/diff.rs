@@ -25,7 +25,7 @@ pub(super) fn diff(plan: &KubePlan) -> Vec<ItemDifference> {
 
 fn describe(object: &PlannedObject) -> ItemDifference {
     let public = public_fields(&object.name, object.backup.is_key);
-    let parsed = |bytes: &[u8]| serde_json::from_slice::<Value>(bytes).unwrap_or_default();
+    let parsed = |bytes: &[u8]| backup::json::parse(bytes).unwrap_or_default();
     // For an object that does not exist, show the effect of the transforms.
     let before = object
         .target

@@ -193,7 +193,7 @@ impl KubernetesTarget {
         let is_cluster_item = |index: &usize| items[*index].key.path == CLUSTER_ITEM;
         let indexes: Vec<usize> = (0..items.len()).filter(is_cluster_item).collect();
         let has_uid = |bytes: &[u8]| {
-            serde_json::from_slice::<Value>(bytes).is_ok_and(|about| about["kubeSystemUid"] == uid)
+            backup::json::parse(bytes).is_ok_and(|about| about["kubeSystemUid"] == uid)
         };
         let found =
             contents(backup, &indexes).await?.into_iter().filter(|(_, bytes)| has_uid(bytes));

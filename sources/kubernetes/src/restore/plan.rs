@@ -363,7 +363,7 @@ impl PlannedObject {
 
     /// Returns the object as it will be in the target.
     pub(super) fn value(&self) -> Value {
-        serde_json::from_slice(&self.bytes).unwrap_or_default()
+        backup::json::parse(&self.bytes).unwrap_or_default()
     }
 
     pub(super) const fn is_copy(&self) -> bool {
@@ -382,7 +382,7 @@ pub(super) fn definition(object: &PlannedObject) -> Option<KindName> {
     if !object.name.kind.is_crd() {
         return None;
     }
-    terminating::crd_kind(&object.name, &serde_json::from_slice(&object.bytes).ok()?)
+    terminating::crd_kind(&object.name, &backup::json::parse(&object.bytes).ok()?)
 }
 
 /// An item selected for the restore.

@@ -139,7 +139,7 @@ impl RestoreTarget for ScratchCluster {
 /// and APIServices send requests to backends that are not running or belong to production.
 fn is_inert(kind: &KindName, content: &[u8]) -> bool {
     match (kind.group.as_str(), kind.kind.as_str()) {
-        ("", "Service") => serde_json::from_slice::<Value>(content).is_ok_and(|service| {
+        ("", "Service") => backup::json::parse(content).is_ok_and(|service| {
             let mut annotations =
                 service["metadata"]["annotations"].as_object().into_iter().flatten();
             service["spec"]["type"] != "LoadBalancer"
@@ -163,5 +163,5 @@ fn is_inert(kind: &KindName, content: &[u8]) -> bool {
 async fn may_have_nodes(api: &KubeApi) -> bool {
     let operation = RequestDescription { verb: "list", resource: "nodes".to_owned() };
     let request = || Request::new("/api/v1/nodes").list(&ListParams::default().limit(1));
-    !api.request::<Value>(&operation, request).await.is_ok_and(|nodes| nodes["items"][0].is_null())
+    !api.request(&operation, request).await.is_ok_and(|nodes| nodes["items"][0].is_null())
 }

@@ -35,7 +35,7 @@ pub(super) async fn remove_invalid_tokens(
         if !object.name.kind.is("", "Secret") || !object.backup.owners.iter().any(is_account) {
             continue;
         }
-        let Ok(secret) = serde_json::from_slice::<Value>(&object.bytes) else { continue };
+        let Ok(secret) = backup::json::parse(&object.bytes) else { continue };
         if let Some(account) = account_of(&object.name, &secret) {
             secrets.push((index, secret, account));
         }
@@ -88,7 +88,7 @@ fn uid_in(secret: &Value) -> Option<String> {
         GeneralPurpose::new(&STANDARD, config).decode(secret["data"]["token"].as_str()?).ok()?;
     let claims = token.split(|byte| *byte == b'.').nth(1)?;
     let claims = GeneralPurpose::new(&URL_SAFE, config).decode(claims).ok()?;
-    let claims: Value = serde_json::from_slice(&claims).ok()?;
+    let claims: Value = backup::json::parse(&claims).ok()?;
     let uid = claims["kubernetes.io/serviceaccount/service-account.uid"].as_str()?;
     Some(uid.to_owned())
 }

@@ -253,7 +253,7 @@ impl NamespaceBackups<'_> {
         let items: Vec<_> =
             keys.iter().filter_map(|key| Some((&view.info, view.items.get(key)?))).collect();
         let contents = reader.contents(&items).await?;
-        let parsed = contents.iter().flatten().filter_map(|it| serde_json::from_slice(it).ok());
+        let parsed = contents.iter().flatten().filter_map(|it| backup::json::parse(it).ok());
         let uid =
             |cluster: &Value| cluster["kubeSystemUid"].as_str().map(|it| it == self.cluster_uid);
         Ok(match &parsed.collect::<Vec<Value>>()[..] {

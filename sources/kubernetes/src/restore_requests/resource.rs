@@ -102,7 +102,7 @@ impl RequestKey {
             verb: "patch",
             resource: format!("{}.{GROUP}/status", kind.plural),
         };
-        api.request::<Value>(&operation, request).await.map(drop)
+        api.request(&operation, request).await.map(drop)
     }
 
     /// Creates an Event for the request. Every viewer of the namespace can read it, so `message`
@@ -121,7 +121,7 @@ impl RequestKey {
         let create =
             || Request::new(&url).create(&PostParams::default(), event.to_string().into_bytes());
         let operation = RequestDescription { verb: "create", resource: "events".to_owned() };
-        if let Err(failure) = api.request::<Value>(&operation, create).await {
+        if let Err(failure) = api.request(&operation, create).await {
             tracing::warn!(request = self.uid, code = %failure.code(), "cannot create an Event");
         }
     }

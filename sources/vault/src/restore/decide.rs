@@ -56,9 +56,9 @@ fn rounded(data: &RawValue) -> Option<Box<RawValue>> {
             Value::Null | Value::Bool(_) | Value::String(_) => {}
         }
     }
-    let mut value: Value = serde_json::from_str(data.get()).ok()?;
+    let mut value = backup::json::parse(data.get().as_bytes()).ok()?;
     round(&mut value);
-    serde_json::value::to_raw_value(&value).ok()
+    RawValue::from_string(value.to_string()).ok()
 }
 
 impl LiveKvSecret {

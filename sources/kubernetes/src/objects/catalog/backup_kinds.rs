@@ -79,7 +79,7 @@ impl KindCatalog {
         crds: &[(&BackupInfo, &Item)],
     ) -> Result<(), BackupReadError> {
         for content in reader.contents(crds).await?.into_iter().flatten() {
-            self.add_crd(&serde_json::from_slice(&content).unwrap_or_default());
+            self.add_crd(&backup::json::parse(&content).unwrap_or_default());
         }
         Ok(())
     }

@@ -53,7 +53,7 @@ pub(crate) fn defer_admission_settings(kind: &KindName, object: &mut Value) -> O
 pub(crate) fn adds_admission_settings(object: &PlannedObject) -> bool {
     let kind = &object.name.kind;
     let wanted =
-        admission_keys(kind).and_then(|_| serde_json::from_slice::<Value>(&object.bytes).ok());
+        admission_keys(kind).and_then(|_| backup::json::parse(&object.bytes).ok());
     wanted.is_some_and(|wanted| {
         let live = object.target.live.as_ref().map(LiveObject::value).unwrap_or_default();
         let live = admission_settings(kind, &live);

@@ -49,7 +49,7 @@ impl LiveObject {
             return assigned_fields::is_same(kind, &self.bytes, bytes);
         }
         let [live, wanted] = [&self.bytes[..], bytes].map(|bytes| {
-            let mut object = serde_json::from_slice(bytes).unwrap_or_default();
+            let mut object = backup::json::parse(bytes).unwrap_or_default();
             adapted.pause.iter().for_each(|patch| patch.revert(&mut object));
             adapted.without_pause.iter().for_each(|patch| json_patch::merge(&mut object, patch));
             for pointer in &adapted.volatile {
@@ -69,7 +69,7 @@ impl LiveObject {
     pub(crate) fn differing_fields(&self, object: &PlannedObject) -> Vec<String> {
         let live = self.value();
         let wanted = object.target.with_defaults.as_ref().unwrap_or(&object.bytes);
-        let mut wanted = serde_json::from_slice(wanted).unwrap_or_default();
+        let mut wanted = backup::json::parse(wanted).unwrap_or_default();
         assigned_fields::fill(&object.name.kind, &live, &mut wanted);
         let fields = differing_fields(&live, &wanted, FIELDS_MAX);
         let is_status = fields.is_empty() && live.get("status").is_some();
@@ -80,7 +80,7 @@ impl LiveObject {
     /// cluster removes those when an owner is deleted without cascading.
     pub(crate) fn equals_ignoring_owners(&self, other: &[u8]) -> bool {
         let without_owners = |bytes: &[u8]| {
-            let mut value: Value = serde_json::from_slice(bytes).unwrap_or_default();
+            let mut value: Value = backup::json::parse(bytes).unwrap_or_default();
             let metadata = value.get_mut("metadata").and_then(Value::as_object_mut);
             metadata.map(|metadata| metadata.remove("ownerReferences"));
             value
@@ -118,7 +118,7 @@ impl LiveObject {
 
     /// Returns the normalized object as JSON.
     pub(crate) fn value(&self) -> Value {
-        serde_json::from_slice(&self.bytes).unwrap_or_default()
+        backup::json::parse(&self.bytes).unwrap_or_default()
     }
 }
 
@@ -321,8 +321,9 @@ async fn observe_kind(
         true => Some(observe_by_listing(api, kind, objects, &indexes).await),
         false => None,
     };
-    // A user with permissions in some namespaces cannot list across all of them.
-    let listed = listed.filter(|listed| !matches!(listed, Err(ApiFailure::Forbidden { .. })));
+    // A user with permissions in some namespaces cannot list across all of them, and one object can
+    // make a list unparsable.
+    let listed = listed.filter(|it| !matches!(it, Err(ApiFailure::Forbidden { .. } | ApiFailure::Answer(_))));
     let looks = if let Some(listed) = listed {
         listed.unwrap_or_else(|failure| all(&failure))
     } else {

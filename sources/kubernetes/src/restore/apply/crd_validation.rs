@@ -131,7 +131,7 @@ impl PlanExecutor<'_> {
         let begun = Instant::now();
         if let Some(place) = places.first() {
             let object = &self.plan.objects[*place];
-            let value: Value = serde_json::from_slice(&object.bytes).unwrap_or_default();
+            let value: Value = backup::json::parse(&object.bytes).unwrap_or_default();
             while self.sender.check_recreate(object, kind, &value).await.is_ok()
                 && begun.elapsed() < SCHEMA_DEADLINE
             {

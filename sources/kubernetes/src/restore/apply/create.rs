@@ -64,7 +64,7 @@ impl KubeObjectWriter<'_> {
             found => LiveObject::of(kind, found?),
         };
         let (now, wanted) =
-            (live.value(), serde_json::from_slice(&object.bytes).unwrap_or_default());
+            (live.value(), backup::json::parse(&object.bytes).unwrap_or_default());
         if decide::is_in_every_namespace(&object.name) {
             return create().await;
         }

@@ -401,7 +401,7 @@ impl<'a> PlanExecutor<'a> {
                 None => return ObjectResult::not_served(),
             },
         };
-        let mut value: Value = serde_json::from_slice(&object.bytes).unwrap_or_default();
+        let mut value: Value = backup::json::parse(&object.bytes).unwrap_or_default();
         value["apiVersion"] = kind.api_version().into();
         // A dry run validates the final form.
         let pause = object.adapted.pause.as_ref().filter(|_| !self.dry_run);
@@ -415,7 +415,7 @@ impl<'a> PlanExecutor<'a> {
         let add_status = |value: &mut Value| {
             // Without a status subresource, the status is an ordinary field.
             if let (false, Some(status)) = (kind.has_status, &object.backup.status) {
-                value["status"] = serde_json::from_slice(status).unwrap_or_default();
+                value["status"] = backup::json::parse(status).unwrap_or_default();
             }
         };
         let mut object = Cow::Borrowed(object);

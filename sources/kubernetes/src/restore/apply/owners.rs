@@ -27,7 +27,7 @@ impl PlanExecutor<'_> {
         {
             return object.target.is_released;
         }
-        let mut value: Value = serde_json::from_slice(&object.bytes).unwrap_or_default();
+        let mut value: Value = backup::json::parse(&object.bytes).unwrap_or_default();
         let _ = self.resolve_owners(&object.name, &mut value).await;
         owner_uids(&value).iter().any(|uid| !object.target.owner_uids.contains(uid))
     }
@@ -104,7 +104,7 @@ impl PlanExecutor<'_> {
             };
         }
         result.expected.as_ref().filter(|_| !self.dry_run)?;
-        let mut value: Value = serde_json::from_slice(&object.bytes).unwrap_or_default();
+        let mut value: Value = backup::json::parse(&object.bytes).unwrap_or_default();
         let _ = self.resolve_owners(&object.name, &mut value).await;
         if owner_uids(&value).iter().all(|uid| result.owners.contains(uid)) {
             return None;

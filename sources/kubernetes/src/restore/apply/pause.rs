@@ -202,7 +202,7 @@ impl PlanExecutor<'_> {
         else {
             return Ok(None);
         };
-        let backed_up: Value = serde_json::from_slice(status).unwrap_or_default();
+        let backed_up: Value = backup::json::parse(status).unwrap_or_default();
         let changes_spec =
             patch.inverse.as_object().is_some_and(|it| it.keys().any(|key| key != "metadata"));
         let attempt = async || {

@@ -61,7 +61,7 @@ impl EarlierWrites {
         failure: &ApiFailure,
     ) -> Option<String> {
         let content: Value = match object.name.kind.group.as_str() {
-            RBAC_GROUP => serde_json::from_slice(&object.bytes).unwrap_or_default(),
+            RBAC_GROUP => backup::json::parse(&object.bytes).unwrap_or_default(),
             _ => Value::Null,
         };
         self.explain(&object.name, &content["roleRef"], failure)

@@ -109,7 +109,7 @@ impl PlanExecutor<'_> {
         owned: &[Dependent],
         refusal: &ApiFailure,
     ) -> ObjectResult {
-        let mut before: Value = serde_json::from_slice(&live.bytes).unwrap_or_default();
+        let mut before: Value = backup::json::parse(&live.bytes).unwrap_or_default();
         // References to owners that no longer exist are dropped.
         let _ = self.resolve_owners(&object.name, &mut before).await;
         ObjectResult::failed(

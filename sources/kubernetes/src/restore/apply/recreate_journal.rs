@@ -157,7 +157,7 @@ impl KubeObjectWriter<'_> {
             let (url, body) = (noted.url(), noted.lease().to_string().into_bytes());
             let create = || Request::new(url.clone()).create(&PostParams::default(), body.clone());
             if let Err(failure) =
-                self.api.request::<Value>(&describe_request("create"), create).await
+                self.api.request(&describe_request("create"), create).await
             {
                 tracing::warn!(code = %failure.code(), "cannot record the object's dependents before recreating it");
             }
@@ -183,7 +183,7 @@ impl KubeObjectWriter<'_> {
     async fn list_records(&self, namespaces: BTreeSet<&str>) -> Vec<DependentsLease> {
         let list = async |url: String| {
             let list = || Request::new(url.clone()).list(&ListParams::default().labels(RECORD_KEY));
-            self.api.request::<Value>(&describe_request("list"), list).await
+            self.api.request(&describe_request("list"), list).await
         };
         let mut lists = vec![list(format!("{LEASE_API}/leases")).await];
         if matches!(lists[0], Err(ApiFailure::Forbidden { .. })) {
@@ -261,7 +261,7 @@ impl PlanExecutor<'_> {
             return true;
         }
         let Some(kind) = served(kinds, object) else { return false };
-        let mut value = serde_json::from_slice(&object.bytes).unwrap_or_default();
+        let mut value = backup::json::parse(&object.bytes).unwrap_or_default();
         let _ = self.resolve_owners(&object.name, &mut value).await;
         self.sender.check_recreate(object, &kind, &value).await.is_ok()
     }

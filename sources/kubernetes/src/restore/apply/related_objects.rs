@@ -39,7 +39,7 @@ pub(in crate::restore) async fn add_to_plan(plan: &mut KubePlan, options: &KubeO
         if !object.action.writes() || object.adapted.related.is_empty() {
             continue;
         }
-        let restored: Value = serde_json::from_slice(&object.bytes).unwrap_or_default();
+        let restored: Value = backup::json::parse(&object.bytes).unwrap_or_default();
         let (cause, entries) = (object.name.clone(), object.adapted.related.clone());
         for related in entries {
             let Some(kind) = plan.kinds.get(&related.kind_name()).cloned() else { continue };

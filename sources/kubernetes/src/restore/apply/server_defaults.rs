@@ -51,7 +51,7 @@ pub(crate) async fn ignore_new_defaults(
     for (kind, indexes) in groups.into_values() {
         let definition = match selected_index(objects, &storage_version::definition_of(&kind)) {
             Some(index) if overwrites && is_different(&looks[index]) => {
-                serde_json::from_slice(&objects[index].bytes).ok()
+                backup::json::parse(&objects[index].bytes).ok()
             }
             _ if kind.name.is_extension() => storage_version::definition(api, kinds, &kind).await,
             _ => None,
@@ -96,7 +96,7 @@ async fn with_defaults(
     schema: Option<&Option<Value>>,
 ) -> Option<Value> {
     let mut wanted: Value =
-        serde_json::from_slice(&status::with_inline_status(kind, object)).ok()?;
+        backup::json::parse(&status::with_inline_status(kind, object)).ok()?;
     let Some(schema) = schema else {
         let is_only_more = schema_defaults::is_superset(&live.value(), &wanted);
         // The server also canonicalizes the values that a transform sets, such as quantities.

@@ -31,7 +31,7 @@ pub(crate) fn with_inline_status(
 ) -> Arc<Zeroizing<Vec<u8>>> {
     let status = object.backup.status.as_ref().filter(|_| kind.has_status_as_content());
     let Some(status) = status else { return object.bytes.clone() };
-    let read = |bytes: &[u8]| serde_json::from_slice::<Value>(bytes).unwrap_or_default();
+    let read = |bytes: &[u8]| backup::json::parse(bytes).unwrap_or_default();
     let mut value = read(&object.bytes);
     value["status"] = read(status);
     Arc::new(normalize::encode(&value))
@@ -47,7 +47,7 @@ pub(crate) fn kinds_with_inline_status(objects: &[PlannedObject]) -> HashSet<Kin
         return HashSet::new();
     }
     let definitions = objects.iter().filter(|object| object.name.kind.is_crd());
-    let read = |object: &PlannedObject| serde_json::from_slice(&object.bytes).ok();
+    let read = |object: &PlannedObject| backup::json::parse(&object.bytes).ok();
     definitions
         .filter_map(read)
         .filter_map(|definition| kind_without_subresource(&definition))
@@ -90,7 +90,7 @@ impl KubeObjectWriter<'_> {
         status: &[u8],
         mut metadata: Option<Value>,
     ) -> Result<(), ApiFailure> {
-        let backed_up: Value = serde_json::from_slice(status).unwrap_or_default();
+        let backed_up: Value = backup::json::parse(status).unwrap_or_default();
         let mut tries = 0;
         loop {
             let live = match metadata.take() {

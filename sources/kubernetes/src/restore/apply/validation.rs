@@ -220,7 +220,7 @@ impl PlanExecutor<'_> {
                 }
             }
         };
-        let mut value = serde_json::from_slice(&object.bytes).unwrap_or_default();
+        let mut value = backup::json::parse(&object.bytes).unwrap_or_default();
         let mut result = ObjectResult::new(outcome, format!("not validated: {cause}"));
         result.prediction.unvalidated_cause = Some(cause);
         result.lacks = self.resolve_owners_with_notes(object, &mut value).await;

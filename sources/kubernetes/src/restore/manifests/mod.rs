@@ -197,7 +197,7 @@ pub async fn to_manifests(
 }
 
 fn parse(item: &Item, bytes: &[u8]) -> Option<(ObjectName, Value)> {
-    ObjectName::parse(&item.key.path).zip(serde_json::from_slice(bytes).ok())
+    ObjectName::parse(&item.key.path).zip(backup::json::parse(bytes).ok())
 }
 
 fn is_secret(item: &Item, name: &ObjectName) -> bool {

@@ -100,7 +100,7 @@ pub(crate) async fn add_key_secret(
 pub(crate) fn skip_agent_secrets(objects: &mut [PlannedObject]) {
     let is_secret = |object: &&mut PlannedObject| object.name.kind.is("", "Secret");
     for object in objects.iter_mut().filter(is_secret).filter(|object| !object.is_dependency) {
-        let backed_up: Value = serde_json::from_slice(&object.bytes).unwrap_or_default();
+        let backed_up: Value = backup::json::parse(&object.bytes).unwrap_or_default();
         let live = object.target.live.as_ref().map(|live| live.value()).unwrap_or_default();
         if [backed_up, live].iter().any(|value| is_agent_secret(&object.name.kind, value)) {
             object.exclude(Some("it holds the identity or key of a strongroom agent"));

@@ -53,7 +53,7 @@ pub(crate) async fn check(
         .collect();
     let (mut is_same, mut is_other) = (true, false);
     for bytes in contents(backup, &places).await?.values() {
-        let about: Value = serde_json::from_slice(bytes).unwrap_or_default();
+        let about: Value = backup::json::parse(bytes).unwrap_or_default();
         let name = name.clone();
         let error = match (about["kubeSystemUid"].as_str(), uid.clone()) {
             (Some(expected), Some(found)) if expected == found => continue,

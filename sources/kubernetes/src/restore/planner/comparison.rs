@@ -153,7 +153,7 @@ impl PlannedObject {
     /// updated so that the object can match the live one.
     fn set_kind(&mut self, kind: ServedKind) {
         if kind.api_version() != self.version
-            && let Ok(mut value) = serde_json::from_slice::<Value>(&self.bytes)
+            && let Ok(mut value) = backup::json::parse(&self.bytes)
         {
             value["apiVersion"] = kind.api_version().into();
             self.bytes = Arc::new(normalize::encode(&value));

@@ -123,7 +123,7 @@ pub(crate) async fn namespace_exists(api: &KubeApi, namespace: &str) -> Result<b
     let operation =
         RequestDescription { verb: "get", resource: format!("namespaces ({namespace})") };
     let get = || Request::new("/api/v1/namespaces").get(namespace, &GetParams::default());
-    match api.request::<Value>(&operation, get).await {
+    match api.request(&operation, get).await {
         Ok(found) => Ok(found["metadata"]["deletionTimestamp"].is_null()),
         Err(ApiFailure::NotFound) => Ok(false),
         Err(failure) if failure.is_connection_failure() => Err(failure),
@@ -136,7 +136,7 @@ async fn binding_exists(api: &KubeApi, binding: &str) -> bool {
     let resource = "clusterrolebindings.rbac.authorization.k8s.io".to_owned();
     let url = "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings";
     let get = || Request::new(url).get(binding, &GetParams::default());
-    let found = api.request::<Value>(&RequestDescription { verb: "get", resource }, get).await;
+    let found = api.request(&RequestDescription { verb: "get", resource }, get).await;
     found != Err(ApiFailure::NotFound)
 }
 
@@ -186,7 +186,7 @@ pub(crate) async fn note_missing_permissions(
     let contents = contents(backup, &indexes).await?;
     for (index, binding) in bindings {
         let bytes = contents.get(&index).map(|bytes| bytes.as_slice()).unwrap_or_default();
-        let value: Value = serde_json::from_slice(bytes).unwrap_or_default();
+        let value: Value = backup::json::parse(bytes).unwrap_or_default();
         for subject in value["subjects"].as_array().into_iter().flatten() {
             let text = |field: &str| subject[field].as_str().unwrap_or_default();
             let to = options.namespaces.get(text("namespace"));

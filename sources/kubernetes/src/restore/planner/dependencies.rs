@@ -38,7 +38,7 @@ pub(crate) fn cluster_dependencies(
         text.contains("ClassName\":") || text.contains("\"roleRef\":")
     };
     for object in objects.iter().filter(|object| may_name(&object.bytes)) {
-        let value: Value = serde_json::from_slice(&object.bytes).unwrap_or_default();
+        let value: Value = backup::json::parse(&object.bytes).unwrap_or_default();
         collect_references(&value, &mut named);
     }
     let known: HashSet<&ObjectName> = objects.iter().map(|object| &object.name).collect();

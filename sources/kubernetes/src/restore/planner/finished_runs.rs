@@ -25,7 +25,7 @@ impl PlannedObject {
     /// Returns whether the backup shows that this is a finished run.
     pub(crate) fn is_finished_run(&self) -> bool {
         let Some(status) = &self.backup.status else { return false };
-        let read = |bytes: &[u8]| serde_json::from_slice::<Value>(bytes).unwrap_or_default();
+        let read = |bytes: &[u8]| backup::json::parse(bytes).unwrap_or_default();
         let mut whole = read(&self.bytes);
         whole["status"] = read(status);
         is_finished(&self.name.kind, &whole)

@@ -145,7 +145,7 @@ impl ReleaseHistory<'_> {
         added: &mut Vec<PlannedObject>,
     ) -> Option<String> {
         let (&revision, &index) = self.planned.last_key_value()?;
-        let stored: Value = serde_json::from_slice(&objects[index].bytes).ok()?;
+        let stored: Value = backup::json::parse(&objects[index].bytes).ok()?;
         if let Some(newest) = self.live.keys().next_back().filter(|it| **it < revision)
             && self.options.on_conflict == ConflictPolicy::Skip
         {
@@ -174,7 +174,7 @@ impl ReleaseHistory<'_> {
             "the cluster has revision {newest}, which is not in the backup and stays in the history"
         );
         for index in self.planned.values().filter(|_| newest > revision) {
-            let record = serde_json::from_slice(&objects[*index].bytes)
+            let record = backup::json::parse(&objects[*index].bytes)
                 .ok()
                 .and_then(|it| HelmRecord::decode(&it));
             if let Some(record) = record.filter(|it| it.status() == DEPLOYED) {

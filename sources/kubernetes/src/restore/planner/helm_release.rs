@@ -56,7 +56,7 @@ impl ReleaseCompanions {
             }
         }
         let content = |object: &PlannedObject| -> Value {
-            serde_json::from_slice(&object.bytes).unwrap_or_default()
+            backup::json::parse(&object.bytes).unwrap_or_default()
         };
         for record in newest.values().filter_map(|(_, it)| HelmRecord::decode(&content(it))) {
             companions.names.extend(record.hooks(kinds));

@@ -48,7 +48,7 @@ impl VerifiedStoreSecret {
         {
             let root = items.iter().find(|root| root.key.source == item.key.source);
             let about = root.and_then(|root| attribute(root, "installation")).unwrap_or_default();
-            let about: Value = serde_json::from_slice(about).unwrap_or_default();
+            let about: Value = backup::json::parse(about).unwrap_or_default();
             let [Some(uid), Some(namespace)] =
                 ["cluster", "namespace"].map(|field| about[field].as_str())
             else {
@@ -105,7 +105,7 @@ impl VerifiedStoreSecret {
             return false;
         }
         let [mut object, mut verified] = [&*bytes, &self.bytes]
-            .map(|bytes| serde_json::from_slice::<Value>(bytes).unwrap_or_default());
+            .map(|bytes| backup::json::parse(bytes).unwrap_or_default());
         match index == self.cluster_item || !object.is_object() {
             true => object = verified,
             false => object["data"] = verified["data"].take(),

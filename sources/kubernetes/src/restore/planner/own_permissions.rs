@@ -42,7 +42,7 @@ pub(crate) async fn skip_self_revoking(
         let Some(live) = object.target.live.as_ref().filter(|_| own.contains(&object.name)) else {
             continue;
         };
-        let wanted = serde_json::from_slice(&object.bytes).unwrap_or_default();
+        let wanted = backup::json::parse(&object.bytes).unwrap_or_default();
         if account.loses_permissions(&live.value(), &wanted) {
             let reason = "overwriting it would remove RBAC permissions that this restore uses";
             object.skip(ActionGround::Omission, reason);

@@ -154,7 +154,7 @@ impl OwnRelease {
         let indexes: Vec<usize> = records.into_iter().map(|(_, index)| index).collect();
         let contents = contents(backup, &indexes).await?;
         let decode =
-            |index: &usize| self.record(&serde_json::from_slice(contents.get(index)?).ok()?);
+            |index: &usize| self.record(&backup::json::parse(contents.get(index)?).ok()?);
         let records = indexes.iter().filter_map(decode);
         // Of equal elements, this returns the last, which is the newest.
         let installer = match records.max_by_key(|record| record.status() == "deployed") {
@@ -232,7 +232,7 @@ async fn find(backup: &OpenedBackup) -> Result<Vec<OwnRelease>, BackupReadError>
     let indexes: Vec<usize> = candidates.iter().map(|(index, _)| *index).collect();
     let contents = contents(backup, &indexes).await?;
     let release = |(index, name): (usize, ObjectName)| {
-        OwnRelease::of(name, serde_json::from_slice(contents.get(&index)?).ok()?)
+        OwnRelease::of(name, backup::json::parse(contents.get(&index)?).ok()?)
     };
     Ok(candidates.into_iter().filter_map(release).collect())
 }
@@ -296,7 +296,7 @@ impl SkippedReleases {
             release.workload = decide::mapped(&release.workload, &options.namespaces);
         }
         for object in objects.iter_mut().filter(|it| !releases.is_empty() && !it.is_dependency) {
-            let value: Value = serde_json::from_slice(&object.bytes).unwrap_or_default();
+            let value: Value = backup::json::parse(&object.bytes).unwrap_or_default();
             if let Some(index) = releases.iter().position(|it| it.contains(&object.name, &value)) {
                 counts[index] += 1;
                 object.adapted.skip = Some(SKIP_REASON.to_owned());

@@ -52,7 +52,7 @@ impl PatchSchemas {
             });
             let found = contents(backup, place.as_slice()).await?;
             let parsed =
-                found.values().find_map(|bytes| serde_json::from_slice::<Value>(bytes).ok());
+                found.values().find_map(|bytes| backup::json::parse(bytes).ok());
             self.definitions.insert(resource.to_owned(), parsed.unwrap_or_default());
         }
         Ok(())

@@ -71,7 +71,7 @@ pub(crate) fn stuck_pods_warning(
     wanted: &[u8],
 ) -> Option<String> {
     name.kind.is("apps", "StatefulSet").then_some(())?;
-    let wanted: Value = serde_json::from_slice(wanted).ok()?;
+    let wanted: Value = backup::json::parse(wanted).ok()?;
     let spec = &wanted["spec"];
     (live.value()["spec"]["template"] != spec["template"]).then_some(())?;
     let pods = match spec["updateStrategy"]["type"] == "OnDelete" {
@@ -112,7 +112,7 @@ async fn revision_template(
         .position(|item| item.key.source == source && item.key.path == path);
     Ok(contents(backup, index.as_slice()).await?.values().find_map(|bytes| {
         let mut template =
-            serde_json::from_slice::<Value>(bytes).ok()?.pointer_mut("/data/spec/template")?.take();
+            backup::json::parse(bytes).ok()?.pointer_mut("/data/spec/template")?.take();
         json_fields::remove(&mut template, "/$patch");
         Some(template)
     }))

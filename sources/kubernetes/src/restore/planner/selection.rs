@@ -245,7 +245,7 @@ pub(crate) async fn read_backed_up(
     });
     let names: BTreeMap<usize, ObjectName> = names.filter(|(_, name)| is_wanted(name)).collect();
     let contents = contents(backup, &Vec::from_iter(names.keys().copied())).await?;
-    let parse = |(index, name)| Some((name, serde_json::from_slice(contents.get(&index)?).ok()?));
+    let parse = |(index, name)| Some((name, backup::json::parse(contents.get(&index)?).ok()?));
     Ok(names.into_iter().filter_map(parse).collect())
 }
 

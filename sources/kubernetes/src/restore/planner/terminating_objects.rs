@@ -21,7 +21,7 @@ pub(crate) fn skip_terminating(objects: &mut [PlannedObject], are_named: bool) {
         object
             .backup
             .was_terminating
-            .then(|| serde_json::from_slice(&object.bytes).unwrap_or_default())
+            .then(|| backup::json::parse(&object.bytes).unwrap_or_default())
     };
     let kept = objects.iter().map(|object| DeletionCandidate {
         name: &object.name,
@@ -86,7 +86,7 @@ pub async fn terminating_items(
     let (mut owners, mut ending) = (Vec::new(), Vec::new());
     for (index, name) in &names {
         let bytes = contents.remove(index).unwrap_or_default();
-        let object: Value = serde_json::from_slice(&bytes).unwrap_or_default();
+        let object: Value = backup::json::parse(&bytes).unwrap_or_default();
         owners.push(order::owners(name, &object));
         ending.push(terminating::deletion_timestamp(&object).map(|_| object));
     }

@@ -12,8 +12,7 @@ pub(crate) fn is_same(kind: &KindName, live: &[u8], wanted: &[u8]) -> bool {
     if live == wanted {
         return true;
     }
-    let read = |bytes| serde_json::from_slice::<Value>(bytes);
-    let (Ok(mut live), Ok(mut wanted)) = (read(live), read(wanted)) else { return false };
+    let [Ok(mut live), Ok(mut wanted)] = [live, wanted].map(backup::json::parse) else { return false };
     fill(kind, &live, &mut wanted);
     remove_absent_owners(&live, &mut wanted);
     // Older servers write `null` for some fields that newer ones omit. For custom kinds, `null` and

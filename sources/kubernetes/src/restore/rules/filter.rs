@@ -61,7 +61,7 @@ impl RestoreFilter for ObjectFilter {
     }
 
     fn matches_content(&self, content: &[u8]) -> bool {
-        let object: Value = serde_json::from_slice(content).unwrap_or_default();
+        let object: Value = backup::json::parse(content).unwrap_or_default();
         let is_selected = |(namespace, release): (&str, &str)| {
             self.helm_releases.iter().any(|it| it == release)
                 && (self.namespaces.is_empty() || self.namespaces.iter().any(|it| it == namespace))

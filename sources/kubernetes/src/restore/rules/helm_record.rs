@@ -38,7 +38,7 @@ pub(crate) enum Uninstallation {
 pub(crate) fn uninstallation(object: &[u8]) -> Option<Uninstallation> {
     // Searching is much faster than parsing.
     str::from_utf8(object).ok().filter(|it| it.contains("\"uninstall"))?;
-    let object: Value = serde_json::from_slice(object).ok()?;
+    let object: Value = backup::json::parse(object).ok()?;
     let labels = &object["metadata"]["labels"];
     match text(&labels["status"]) {
         _ if labels["owner"] != "helm" => None,
@@ -76,7 +76,7 @@ impl HelmRecord {
         let mut json = Zeroizing::new(Vec::new());
         GzDecoder::new(&bytes[..]).take(RELEASE_BYTES_MAX).read_to_end(&mut json).ok()?;
         let release =
-            serde_json::from_slice::<Value>(&json).ok().filter(|it| it["info"].is_object())?;
+            backup::json::parse(&json).ok().filter(|it| it["info"].is_object())?;
         Some(Self { object: object.clone(), release })
     }
 

@@ -25,7 +25,7 @@ pub(crate) fn changed_fields(
     let managers = elements(&live["metadata"]["managedFields"]);
     let mut live = live.clone();
     normalize::normalize(kind, &mut live, false);
-    let mut written: Value = serde_json::from_slice(written).unwrap_or_default();
+    let mut written: Value = backup::json::parse(written).unwrap_or_default();
     for entry in managers {
         let (manager, fields) = (text(&entry["manager"]), &entry["fieldsV1"]);
         // An object's controller is the client that writes its status.

@@ -241,7 +241,7 @@ fn operation(
 
 /// Infers a value's type as Velero does: it is JSON if it looks like JSON, and otherwise a string.
 fn typed_value(value: &str) -> Result<Value, String> {
-    match serde_json::from_str(value) {
+    match backup::json::parse(value.as_bytes()) {
         Ok(parsed) => Ok(parsed),
         Err(_) if value.starts_with(['{', '[']) => Err("the value is not valid JSON".to_owned()),
         Err(_) => {

@@ -218,7 +218,7 @@ impl KubernetesRestore<'_> {
                 add("defaulted", bytes);
             }
             if let Some(pause) = &object.adapted.pause {
-                let mut paused: Value = serde_json::from_slice(&object.bytes).unwrap_or_default();
+                let mut paused: Value = backup::json::parse(&object.bytes).unwrap_or_default();
                 pause.apply(&mut paused);
                 add("paused", &normalize::encode(&paused));
             }

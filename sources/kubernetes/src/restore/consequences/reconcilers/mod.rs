@@ -196,7 +196,7 @@ impl Reconcilers {
         for object in planned.map(|at| &plan.objects[at]).filter(|it| is_changed(it)) {
             let resource = found.resources.entry(object.name.clone()).or_default();
             let status =
-                object.backup.status.as_ref().and_then(|it| serde_json::from_slice(it).ok());
+                object.backup.status.as_ref().and_then(|it| backup::json::parse(it).ok());
             resource[BACKED_UP_STATUS] = status.unwrap_or_default();
             resource["spec"] = object.value()["spec"].take();
         }

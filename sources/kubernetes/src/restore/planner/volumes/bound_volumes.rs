@@ -38,7 +38,7 @@ pub(crate) fn keep_live_settings(
     let Some(live) = seen.live.as_ref() else {
         return seen;
     };
-    let mut wanted = serde_json::from_slice(&object.bytes).unwrap_or_default();
+    let mut wanted = backup::json::parse(&object.bytes).unwrap_or_default();
     let now = live.value();
     object.target.has_gained_keep =
         volume::is_protected(&now, "helm.") && !volume::is_protected(&wanted, "helm.");
@@ -101,7 +101,7 @@ pub(crate) async fn skip_erased(plan: &mut KubePlan) {
 /// Returns the PVC that a PersistentVolume is bound to.
 pub(crate) fn claim(volume: &PlannedObject) -> Option<ObjectName> {
     volume.name.kind.is("", "PersistentVolume").then_some(())?;
-    terminating::claim(&volume.name, &serde_json::from_slice(&volume.bytes).ok()?)
+    terminating::claim(&volume.name, &backup::json::parse(&volume.bytes).ok()?)
 }
 
 /// Skips the volumes that were released at the time of the backup, and returns the warnings. A backup has
@@ -150,7 +150,7 @@ pub(crate) async fn skip_released(
     let contents = contents(backup, &items).await?;
     for (item, index) in claims {
         let claim: Value =
-            contents.get(&item).and_then(|it| serde_json::from_slice(it).ok()).unwrap_or_default();
+            contents.get(&item).and_then(|it| backup::json::parse(it).ok()).unwrap_or_default();
         let used = claim["spec"]["volumeName"].as_str();
         released.extend(used.is_some_and(|it| it != objects[index].name.name).then_some(index));
     }
@@ -218,7 +218,7 @@ pub(crate) async fn skip_unclaimed(
     let indexes: Vec<usize> = unread.keys().copied().collect();
     for (item, bytes) in contents(backup, &indexes).await? {
         let Some((name, index)) = unread.get(&item) else { continue };
-        let value = serde_json::from_slice(&bytes).unwrap_or_default();
+        let value = backup::json::parse(&bytes).unwrap_or_default();
         let owners = order::owners(name, &value).into_iter();
         let mut owners = owners.map(|owner| decide::mapped(&owner, &options.namespaces));
         if owners.any(|owner| decide::is_pod(&owner) && !pods.contains(&owner)) {

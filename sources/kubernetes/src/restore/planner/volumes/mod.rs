@@ -37,7 +37,7 @@ impl PlannedObject {
         if !self.name.kind.is("", "PersistentVolumeClaim") {
             return None;
         }
-        let value: Value = serde_json::from_slice(&self.bytes).ok()?;
+        let value: Value = backup::json::parse(&self.bytes).ok()?;
         value["spec"]["volumeName"].as_str().filter(|name| !name.is_empty()).map(str::to_owned)
     }
 

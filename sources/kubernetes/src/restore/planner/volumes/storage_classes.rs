@@ -242,7 +242,7 @@ fn is_written(object: &PlannedObject) -> bool {
 }
 
 fn content(object: &PlannedObject) -> Value {
-    serde_json::from_slice(&object.bytes).unwrap_or_default()
+    backup::json::parse(&object.bytes).unwrap_or_default()
 }
 
 /// Replaces an object's content, and keeps the earlier content for the diff.

@@ -49,7 +49,7 @@ pub(crate) async fn required_contents(
     let contents = contents(backup, &indexes).await?;
     let is_of_chosen = |chosen: &SelectedObject| {
         let bytes = contents.get(&chosen.index).map(|bytes| bytes.as_slice()).unwrap_or_default();
-        let value: Value = serde_json::from_slice(bytes).unwrap_or_default();
+        let value: Value = backup::json::parse(bytes).unwrap_or_default();
         let bound = snapshot::snapshot_of_content(&value);
         // Compare with the original namespace if the snapshot is mapped to another one.
         bound.is_some_and(|bound| {
@@ -78,7 +78,7 @@ pub(crate) async fn plan_snapshots(
     let mut values: HashMap<usize, Value> = HashMap::new();
     for (index, object) in objects.iter().enumerate() {
         if snapshot::is_snapshot(&object.name.kind) || snapshot::is_content(&object.name.kind) {
-            values.insert(index, serde_json::from_slice(&object.bytes).unwrap_or_default());
+            values.insert(index, backup::json::parse(&object.bytes).unwrap_or_default());
         }
     }
     values.retain(|_, value| SnapshotProvisioning::of(value) == SnapshotProvisioning::Taken);

@@ -53,7 +53,7 @@ pub(crate) async fn select(
     if users().any(|it| it.name.kind.is_extension()) {
         let contents = contents(backup, &Vec::from_iter(others.iter().map(|it| it.index))).await?;
         for SelectedObject { index, name, .. } in &others {
-            let value = contents.get(index).and_then(|it| serde_json::from_slice(it).ok());
+            let value = contents.get(index).and_then(|it| backup::json::parse(it).ok());
             let value: Value = value.unwrap_or_default();
             if order::owners(name, &value).iter().any(|owner| known.contains(owner)) {
                 used.extend(

@@ -151,7 +151,7 @@ impl NamespaceRewriter<'_> {
     fn text(&mut self, value: &mut Value, key: &str, path: &str) {
         let Some(text) = value.as_str() else { return };
         if key == LAST_APPLIED
-            && let Ok(mut applied) = serde_json::from_str::<Value>(text)
+            && let Ok(mut applied) = backup::json::parse(text.as_bytes())
         {
             // The annotation has the same fields as the object.
             self.value(&mut applied, "", &mut String::new());
