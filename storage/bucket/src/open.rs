@@ -246,7 +246,8 @@ impl Bucket {
                 (Arc::new(builder.build().map_err(build_error)?), prefix)
             }
             Scheme::Gcs => {
-                let mut builder = GoogleCloudStorageBuilder::new();
+                // A bulk delete uses the JSON API, which an endpoint for the XML API may not serve.
+                let mut builder = GoogleCloudStorageBuilder::new().with_disable_bulk_delete(true);
                 for (key, value) in settings.recognized_options::<GoogleConfigKey>() {
                     builder = builder.with_config(key, value);
                 }

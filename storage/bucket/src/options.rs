@@ -21,6 +21,8 @@ pub const PROFILE_VARIABLES: [&str; 4] =
     ["AWS_PROFILE", "AWS_DEFAULT_PROFILE", "AWS_SHARED_CREDENTIALS_FILE", "AWS_CONFIG_FILE"];
 /// Written by `aws configure export-credentials`. It is accepted and has no effect.
 const EXPIRATION_VARIABLE: &str = "AWS_CREDENTIAL_EXPIRATION";
+/// Set by EKS. It is accepted and has no effect, because the regional STS endpoint is the default.
+const STS_VARIABLE: &str = "AWS_STS_REGIONAL_ENDPOINTS";
 
 impl BucketSettings {
     /// Parses a credentials file as a shell or systemd would: `NAME=VALUE` lines, blank lines and
@@ -214,7 +216,7 @@ fn key<K: FromStr>(name: &str) -> Option<K> {
 fn is_effective(scheme: Scheme, name: &str) -> bool {
     match scheme {
         Scheme::S3 => {
-            [CHECKSUM_VARIABLE, EXPIRATION_VARIABLE]
+            [CHECKSUM_VARIABLE, EXPIRATION_VARIABLE, STS_VARIABLE]
                 .iter()
                 .any(|own| name.eq_ignore_ascii_case(own))
                 || !matches!(key(name), None | Some(AmazonS3ConfigKey::Client(_)))

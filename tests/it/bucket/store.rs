@@ -547,9 +547,9 @@ async fn bucket_external_changes_mark_backups_incomplete() {
     .await;
 }
 
-/// Opens a bucket on a loopback server, requests the size of `a/b`, and returns the request's head
-/// in lowercase.
-fn captured_request_head(url: &str, options: &[(&str, &str)]) -> String {
+/// Opens a bucket on a loopback server, sends one request, and returns the request's head in
+/// lowercase.
+fn captured_request_head(url: &str, options: &[(&str, &str)], request: fn(&Bucket)) -> String {
     proto::tls::install_crypto_provider();
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("an address");
@@ -573,19 +573,25 @@ fn captured_request_head(url: &str, options: &[(&str, &str)]) -> String {
     };
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let bucket = Bucket::open(&settings, runtime.handle().clone()).expect("it opens");
-    assert_eq!(bucket.size("a/b").expect("an answer"), None);
+    request(&bucket);
     store.join().expect("it was asked")
 }
 
 #[tests::second_tier]
 fn bucket_supports_gcs_and_azure_credentials() {
     let account = r#"{"private_key": "k", "private_key_id": "i", "client_email": "e", "disable_oauth": true}"#;
-    let head =
-        captured_request_head("gs://vault/fleet", &[("GOOGLE_SERVICE_ACCOUNT_KEY", account)]);
+    let size = |bucket: &Bucket| assert_eq!(bucket.size("a/b").expect("an answer"), None);
+    let options = [("GOOGLE_SERVICE_ACCOUNT_KEY", account)];
+    let head = captured_request_head("gs://vault/fleet", &options, size);
     assert!(head.starts_with("head /vault/fleet%2fa%2fb "), "{head}");
+    // A deletion is not sent as a batch of the JSON API.
+    let delete =
+        |bucket: &Bucket| bucket.delete("a/b").expect("a missing object counts as deleted");
+    let head = captured_request_head("gs://vault/fleet", &options, delete);
+    assert!(head.starts_with("delete /vault/fleet%2fa%2fb "), "{head}");
     let key = "bm90IGEgcmVhbCBrZXk=";
     let options = [("AZURE_STORAGE_ACCOUNT_NAME", "home"), ("AZURE_STORAGE_ACCOUNT_KEY", key)];
-    let head = captured_request_head("az://vault/fleet", &options);
+    let head = captured_request_head("az://vault/fleet", &options, size);
     assert!(head.starts_with("head /vault/fleet/a/b "), "{head}");
     assert!(head.contains("authorization: sharedkey home:"), "{head}");
 
@@ -600,4 +606,19 @@ fn bucket_supports_gcs_and_azure_credentials() {
         let refused = Bucket::open(&settings, runtime.handle().clone()).expect_err(url).to_string();
         assert!(!refused.is_empty() && !refused.contains("hunter2"), "{url}: {refused}");
     }
+}
+
+#[test]
+fn bucket_recognizes_every_variable_that_eks_injects() {
+    let injected = [
+        "AWS_DEFAULT_REGION",
+        "AWS_REGION",
+        "AWS_ROLE_ARN",
+        "AWS_STS_REGIONAL_ENDPOINTS",
+        "AWS_WEB_IDENTITY_TOKEN_FILE",
+    ];
+    let variables = injected.into_iter().map(|name| (name.to_owned(), "x".to_owned()));
+    // The variables that are not selected are logged as unrecognized.
+    let options = BucketSettings::options_from_env("s3://vault", variables);
+    assert_eq!(Vec::from_iter(options.keys()), injected);
 }
