@@ -134,7 +134,9 @@ impl ContentQuery {
         if self.is_in(value) || layers == 0 {
             return self.is_in(value);
         }
-        if let Ok(json @ (Value::Object(_) | Value::Array(_))) = crate::json::parse(value.as_bytes()) {
+        if let Ok(json @ (Value::Object(_) | Value::Array(_))) =
+            crate::json::parse(value.as_bytes())
+        {
             return self.is_in_json(&json, layers - 1);
         }
         let unescaped = percent_decode_str(value).decode_utf8_lossy();

@@ -401,6 +401,30 @@ fn tidy_read_leases_are_not_released_by_hand() {
 }
 
 #[test]
+fn tidy_kubernetes_objects_are_parsed_without_a_reserved_key() {
+    // These parse into types without untyped fields.
+    let typed = [
+        "from_slice::<Object>",
+        "let Object {",
+        "<RestoreJournalFile>",
+        "<ApiResource>",
+        "let mut ledger",
+        "from_slice(answer)",
+    ];
+    for (path, text) in sources(&root().join("sources/kubernetes/src")) {
+        let product = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+        for line in product.lines().filter(|line| line.contains("serde_json::from_slice")) {
+            assert!(
+                path.to_string_lossy().ends_with("tests.rs")
+                    || typed.iter().any(|it| line.contains(it)),
+                "{}: use backup::json::parse in {line:?}",
+                path.display()
+            );
+        }
+    }
+}
+
+#[test]
 fn tidy_no_banned_macros_in_product_code() {
     let banned = [
         (concat!("todo", "!("), "finish it"),

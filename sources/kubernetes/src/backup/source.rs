@@ -432,7 +432,10 @@ impl Source for KubernetesSource {
     }
 }
 
-fn reader<'a>(content: ObjectContent, version: Option<EntryVersion>) -> Result<Box<dyn EntryReader + 'a>, ReadError> {
+fn reader<'a>(
+    content: ObjectContent,
+    version: Option<EntryVersion>,
+) -> Result<Box<dyn EntryReader + 'a>, ReadError> {
     if backup::json::is_cut(&content.bytes) {
         return Err(ReadError::Unreadable(ErrorKind::InvalidData));
     }

@@ -397,8 +397,7 @@ impl ClusterWatcher {
     ) -> Result<bool, ApiFailure> {
         let one = || Request::new(kind.url(None)).list_metadata(&ListParams::default().limit(1));
         let operation = kind.describe_request("list", None);
-        let found =
-            api.with_short_timeout(async |api| api.request(&operation, one).await).await?;
+        let found = api.with_short_timeout(async |api| api.request(&operation, one).await).await?;
         let number = |version: &str| version.parse::<u64>().ok();
         let now = found["metadata"]["resourceVersion"].as_str().and_then(number);
         Ok(now.zip(number(seen)).is_some_and(|(now, seen)| now < seen))

@@ -12,6 +12,15 @@ pub(crate) fn is_horizontal(kind: &KindName) -> bool {
     kind.is("autoscaling", "HorizontalPodAutoscaler")
 }
 
+pub(crate) fn is_autoscaler(kind: &KindName) -> bool {
+    is_horizontal(kind) || kind.is("keda.sh", "ScaledObject")
+}
+
+/// Returns whether a kind can have a `scale` subresource.
+pub(crate) fn is_scalable(kind: &KindName) -> bool {
+    kind.group == "apps" || kind.is("", "ReplicationController") || kind.is_extension()
+}
+
 /// Returns the number of replicas at which KEDA holds a paused workload.
 pub(crate) fn paused_replicas(object: &Value) -> Option<u64> {
     text(&object["metadata"]["annotations"]["autoscaling.keda.sh/paused-replicas"]).parse().ok()

@@ -1,6 +1,6 @@
 //! Reads and edits the fields of untyped objects. In pointers, `*` matches every element of a list.
 
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 /// Returns the elements of a list, or none if the value is not a list.
 pub(crate) fn elements(value: &Value) -> &[Value] {
@@ -46,6 +46,16 @@ pub(crate) fn remove(value: &mut Value, pointer: &str) -> bool {
     let removed = parent.and_then(|it| it.remove(&key.replace("~1", "/").replace("~0", "~")));
     remove_empty_metadata(value);
     removed.is_some()
+}
+
+/// Copies a field that `from` has, and returns whether that changed `to`.
+pub(crate) fn copy(from: &Value, to: &mut Value, pointer: &str) -> bool {
+    let Some(value) = from.pointer(pointer).filter(|it| to.pointer(pointer) != Some(*it)) else {
+        return false;
+    };
+    let keys = pointer.trim_start_matches('/').rsplit('/');
+    json_patch::merge(to, &keys.fold(value.clone(), |inner, key| json!({key: inner})));
+    true
 }
 
 /// Removes empty label and annotation maps, as the API server does.

@@ -6,7 +6,7 @@ use backup::restore::{AgentRelease, AgentTarget, RestoreError};
 use bundle::Kek;
 use k8s_openapi::ByteString;
 use proto_types::Code;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::planner::agent_secrets::{KEK_ENTRY, PERSONAL_KEY, SIGNING_KEY_ENTRY, key_secret_name};
 use super::planner::copies::namespace_exists;

@@ -4,9 +4,9 @@
 use backup::diff::{RenderedChange, unified};
 use backup::items::document::SecretDisplay::Fingerprinted;
 use backup::restore::{ItemDifference, RestoreAction};
-use serde_json::Value;
 
 use super::plan::{KubePlan, PlannedObject};
+use super::rules::assigned_fields;
 use crate::objects::document::hide_values;
 use crate::objects::object_diff::{diff_fields, public_fields};
 
@@ -33,7 +33,10 @@ fn describe(object: &PlannedObject) -> ItemDifference {
         .as_ref()
         .map(|live| &live.bytes)
         .or(object.adapted.untransformed.as_deref());
-    let versions = before.map(|before| [parsed(before), parsed(&object.bytes)]);
+    let mut versions = before.map(|before| [parsed(before), parsed(&object.bytes)]);
+    if let Some([live, wanted]) = versions.as_mut().filter(|_| object.target.live.is_some()) {
+        assigned_fields::fill(&object.name.kind, live, wanted);
+    }
     let lines = versions.as_ref().map(|versions| diff_fields(versions.each_ref(), public));
     let text = versions.and_then(|versions| {
         let [live, wanted] = versions.map(|mut value| {

@@ -35,11 +35,11 @@ use backup::restore::{
 use bundle::{Item, ItemKind, Keyring};
 use proto_types::Code;
 use proto_types::shell::quoted;
-use serde_json::Value;
 
 pub(crate) use self::planner::dependencies::collect_references;
 pub(crate) use self::tokens::remove_generated_keys;
 use super::api::ApiFailure;
+use super::objects::autoscaler::is_autoscaler;
 use super::{CLUSTER_ITEM, KubeConnection, ObjectName, OperatorRules, RestoreTransforms};
 pub use agent_keys::{agent_location, write_agent_keys, write_agent_token};
 use apply::AppliedPlan;
@@ -101,6 +101,8 @@ struct KubeOptions {
     reattaches_volumes: bool,
     /// In an undo, the PVCs that the restore replaced.
     swapped: HashSet<ObjectName>,
+    /// Objects that a prune or an undo deletes. An autoscaler among them manages no replica count.
+    deleted: HashSet<ObjectName>,
 }
 
 /// The user or agent that runs a restore.
@@ -213,12 +215,23 @@ impl KubernetesTarget {
     async fn plan_with<'p>(
         &self,
         backup: &'p OpenedBackup,
-        options: KubeOptions,
+        mut options: KubeOptions,
     ) -> Result<KubernetesRestore<'p>, RestoreError> {
-        let mut plan = planner::plan(backup, &options).await?;
-        consequences::check_writes(&mut plan, backup, &options, &BTreeSet::new()).await?;
-
-        let kept_extras = prune::plan_extras(&mut plan, backup, &options, self.extras).await;
+        let (mut plan, kept_extras) = loop {
+            let mut plan = planner::plan(backup, &options).await?;
+            consequences::check_writes(&mut plan, backup, &options, &BTreeSet::new()).await?;
+            let kept_extras = prune::plan_extras(&mut plan, backup, &options, self.extras).await;
+            // The workload of a pruned autoscaler needs its backed-up count, so plan again without it.
+            let known = options.deleted.len();
+            let pruned = plan
+                .deletions
+                .iter()
+                .filter(|it| !it.is_indirect() && is_autoscaler(&it.name.kind));
+            options.deleted.extend(pruned.map(|it| it.name.clone()));
+            if options.deleted.len() == known {
+                break (plan, kept_extras);
+            }
+        };
         consequences::reconcilers::retention::plan(&mut plan, backup, &options).await;
         Ok(KubernetesRestore { backup, kept_extras, plan, options, wait: self.wait, applied: None })
     }
@@ -244,6 +257,7 @@ impl KubernetesTarget {
             journaled: HashSet::new(),
             reattaches_volumes: self.reattaches_volumes,
             swapped: HashSet::new(),
+            deleted: HashSet::new(),
         }
     }
 }

@@ -105,6 +105,8 @@ pub(super) struct TargetDetails {
     pub(super) has_gained_keep: bool,
     /// Whether this is a token Secret that the cluster regenerates.
     pub(super) needs_new_token: bool,
+    /// The JSON pointer to the replica count, if a live autoscaler manages it.
+    pub(super) autoscaled_count: Option<String>,
 }
 
 /// The grounds for proposing an action, weakest first.
@@ -364,6 +366,11 @@ impl PlannedObject {
     /// Returns the object as it will be in the target.
     pub(super) fn value(&self) -> Value {
         backup::json::parse(&self.bytes).unwrap_or_default()
+    }
+
+    /// Returns the JSON pointers to the fields that comparisons ignore.
+    pub(super) fn volatile_fields(&self) -> impl Iterator<Item = &String> {
+        self.adapted.volatile.iter().chain(&self.target.autoscaled_count)
     }
 
     pub(super) const fn is_copy(&self) -> bool {

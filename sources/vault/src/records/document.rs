@@ -32,7 +32,8 @@ fn render(
 fn of_secret(secret: &KvSecret, secrets: SecretDisplay) -> ItemDocument {
     let mut fields = json!({});
     if let Some(data) = newest(secret) {
-        fields["data"] = backup::json::parse(data.get().as_bytes()).unwrap_or_else(|_| data.get().into());
+        fields["data"] =
+            backup::json::parse(data.get().as_bytes()).unwrap_or_else(|_| data.get().into());
         secrets.hide_fields(&mut fields["data"]);
     }
     if !secret.custom_metadata.is_empty() {

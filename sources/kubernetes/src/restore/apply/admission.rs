@@ -52,8 +52,7 @@ pub(crate) fn defer_admission_settings(kind: &KindName, object: &mut Value) -> O
 /// Returns whether the planned object has admission settings that the live object lacks.
 pub(crate) fn adds_admission_settings(object: &PlannedObject) -> bool {
     let kind = &object.name.kind;
-    let wanted =
-        admission_keys(kind).and_then(|_| backup::json::parse(&object.bytes).ok());
+    let wanted = admission_keys(kind).and_then(|_| backup::json::parse(&object.bytes).ok());
     wanted.is_some_and(|wanted| {
         let live = object.target.live.as_ref().map(LiveObject::value).unwrap_or_default();
         let live = admission_settings(kind, &live);

@@ -44,7 +44,9 @@ impl LiveObject {
     /// Compares with `bytes`, ignoring the planned object's volatile fields and temporary patch.
     pub(crate) fn matches(&self, planned: &PlannedObject, bytes: &[u8]) -> bool {
         let (kind, adapted) = (&planned.name.kind, &planned.adapted);
-        if adapted.volatile.is_empty() && adapted.pause.is_none() && adapted.without_pause.is_none()
+        if planned.volatile_fields().next().is_none()
+            && adapted.pause.is_none()
+            && adapted.without_pause.is_none()
         {
             return assigned_fields::is_same(kind, &self.bytes, bytes);
         }
@@ -52,7 +54,7 @@ impl LiveObject {
             let mut object = backup::json::parse(bytes).unwrap_or_default();
             adapted.pause.iter().for_each(|patch| patch.revert(&mut object));
             adapted.without_pause.iter().for_each(|patch| json_patch::merge(&mut object, patch));
-            for pointer in &adapted.volatile {
+            for pointer in planned.volatile_fields() {
                 json_fields::remove(&mut object, pointer);
             }
             normalize::encode(&object)
@@ -92,7 +94,8 @@ impl LiveObject {
     /// an overwrite keeps, and the fields that are volatile in the planned object.
     pub(crate) fn reviewed_form(&self, planned: Option<&PlannedObject>) -> Zeroizing<Vec<u8>> {
         let mut value = self.value();
-        let volatile = planned.iter().flat_map(|it| &it.adapted.volatile).map(String::as_str);
+        let volatile =
+            planned.into_iter().flat_map(PlannedObject::volatile_fields).map(String::as_str);
         for pointer in ["/status", "/metadata/finalizers"].into_iter().chain(volatile) {
             json_fields::remove(&mut value, pointer);
         }
@@ -323,7 +326,8 @@ async fn observe_kind(
     };
     // A user with permissions in some namespaces cannot list across all of them, and one object can
     // make a list unparsable.
-    let listed = listed.filter(|it| !matches!(it, Err(ApiFailure::Forbidden { .. } | ApiFailure::Answer(_))));
+    let listed = listed
+        .filter(|it| !matches!(it, Err(ApiFailure::Forbidden { .. } | ApiFailure::Answer(_))));
     let looks = if let Some(listed) = listed {
         listed.unwrap_or_else(|failure| all(&failure))
     } else {

@@ -63,8 +63,7 @@ impl KubeObjectWriter<'_> {
             Err(ApiFailure::NotFound) => return create().await,
             found => LiveObject::of(kind, found?),
         };
-        let (now, wanted) =
-            (live.value(), backup::json::parse(&object.bytes).unwrap_or_default());
+        let (now, wanted) = (live.value(), backup::json::parse(&object.bytes).unwrap_or_default());
         if decide::is_in_every_namespace(&object.name) {
             return create().await;
         }

@@ -156,9 +156,7 @@ impl KubeObjectWriter<'_> {
             self.delete_records(std::slice::from_ref(noted)).await;
             let (url, body) = (noted.url(), noted.lease().to_string().into_bytes());
             let create = || Request::new(url.clone()).create(&PostParams::default(), body.clone());
-            if let Err(failure) =
-                self.api.request(&describe_request("create"), create).await
-            {
+            if let Err(failure) = self.api.request(&describe_request("create"), create).await {
                 tracing::warn!(code = %failure.code(), "cannot record the object's dependents before recreating it");
             }
         }

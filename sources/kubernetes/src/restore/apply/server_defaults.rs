@@ -95,8 +95,7 @@ async fn with_defaults(
     live: &LiveObject,
     schema: Option<&Option<Value>>,
 ) -> Option<Value> {
-    let mut wanted: Value =
-        backup::json::parse(&status::with_inline_status(kind, object)).ok()?;
+    let mut wanted: Value = backup::json::parse(&status::with_inline_status(kind, object)).ok()?;
     let Some(schema) = schema else {
         let is_only_more = schema_defaults::is_superset(&live.value(), &wanted);
         // The server also canonicalizes the values that a transform sets, such as quantities.

@@ -20,7 +20,7 @@ use crate::api::list::{ListEvent, ListSelector, Lister};
 use crate::api::{ApiFailure, KubeApi};
 use crate::objects::managed_fields::RESTORE_MANAGER;
 use crate::objects::name::ObjectName;
-use crate::objects::normalize;
+use crate::objects::{json_fields, normalize};
 use crate::restore::plan::{LiveObject, PlannedObject};
 use crate::restore::rules::{assigned_fields, decide};
 
@@ -105,6 +105,7 @@ impl<'a> KubeObjectWriter<'a> {
         } else {
             let mut wanted = value.clone();
             assigned_fields::fill(&kind.name, &live.value(), &mut wanted);
+            keep_count(object, &live.value(), &mut wanted);
             match self.apply(&object.name, kind, &wanted, Some(&live.version)).await {
                 // An apply only adds fields, so the merged object may be invalid. The replace below
                 // decides the result.
@@ -193,8 +194,9 @@ impl<'a> KubeObjectWriter<'a> {
         let parameters = self.parameters();
         let mut tries = 0;
         loop {
-            let body =
-                normalize::encode(&assigned_fields::replacement(&kind.name, &existing, value));
+            let mut body = assigned_fields::replacement(&kind.name, &existing, value);
+            keep_count(object, &existing, &mut body);
+            let body = normalize::encode(&body);
             let request =
                 || Request::new(url.clone()).replace(&name.in_url(), &parameters, body.to_vec());
             let result = self.api.write(name, &operation, request).await;
@@ -337,6 +339,13 @@ impl<'a> KubeObjectWriter<'a> {
             })
             .await?;
         Ok(found)
+    }
+}
+
+/// Keeps an autoscaler's count, which may have changed since planning.
+fn keep_count(object: &PlannedObject, live: &Value, wanted: &mut Value) {
+    if let Some(pointer) = &object.target.autoscaled_count {
+        json_fields::copy(live, wanted, pointer);
     }
 }
 

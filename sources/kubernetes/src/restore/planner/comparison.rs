@@ -4,8 +4,8 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use backup::restore::{ConflictPolicy, FailureReason, RestoreAction};
-use serde_json::Value;
 
+use super::autoscaled;
 use super::volumes::bound_volumes;
 use crate::api::kinds::ServedKind;
 use crate::objects::name::KindName;
@@ -52,8 +52,9 @@ pub(super) async fn compare(
     plan: &mut KubePlan,
     options: &KubeOptions,
 ) -> Result<(), KubeRestoreError> {
+    let mut looks = compare::observe(&plan.api, &plan.objects).await;
+    autoscaled::keep_replicas(plan, &mut looks, options).await;
     let KubePlan { api, kinds, objects, .. } = plan;
-    let mut looks = compare::observe(api, objects).await;
     server_defaults::ignore_new_defaults(api, kinds, objects, &mut looks, options.on_conflict)
         .await;
     let mut failures = looks.iter().filter_map(|look| look.as_ref().err());

@@ -6,8 +6,6 @@
 
 use std::collections::HashSet;
 
-use serde_json::Value;
-
 use crate::objects::name::{KindName, ObjectName};
 pub(super) use crate::objects::run_detection::is_finished;
 use crate::restore::apply::status;

@@ -5,6 +5,7 @@
 
 pub(crate) mod adapt;
 pub(crate) mod agent_secrets;
+mod autoscaled;
 mod cluster_identity;
 mod comparison;
 pub(crate) mod copies;

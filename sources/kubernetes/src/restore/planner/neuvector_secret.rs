@@ -104,8 +104,8 @@ impl VerifiedStoreSecret {
         if own.union(&verified).is_ok_and(|both| both == own) {
             return false;
         }
-        let [mut object, mut verified] = [&*bytes, &self.bytes]
-            .map(|bytes| backup::json::parse(bytes).unwrap_or_default());
+        let [mut object, mut verified] =
+            [&*bytes, &self.bytes].map(|bytes| backup::json::parse(bytes).unwrap_or_default());
         match index == self.cluster_item || !object.is_object() {
             true => object = verified,
             false => object["data"] = verified["data"].take(),

@@ -153,8 +153,7 @@ impl OwnRelease {
         records.sort_unstable();
         let indexes: Vec<usize> = records.into_iter().map(|(_, index)| index).collect();
         let contents = contents(backup, &indexes).await?;
-        let decode =
-            |index: &usize| self.record(&backup::json::parse(contents.get(index)?).ok()?);
+        let decode = |index: &usize| self.record(&backup::json::parse(contents.get(index)?).ok()?);
         let records = indexes.iter().filter_map(decode);
         // Of equal elements, this returns the last, which is the newest.
         let installer = match records.max_by_key(|record| record.status() == "deployed") {

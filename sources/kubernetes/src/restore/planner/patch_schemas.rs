@@ -51,8 +51,7 @@ impl PatchSchemas {
                 item.key.source.as_str() == source && item.key.path == path.as_bytes()
             });
             let found = contents(backup, place.as_slice()).await?;
-            let parsed =
-                found.values().find_map(|bytes| backup::json::parse(bytes).ok());
+            let parsed = found.values().find_map(|bytes| backup::json::parse(bytes).ok());
             self.definitions.insert(resource.to_owned(), parsed.unwrap_or_default());
         }
         Ok(())

@@ -138,7 +138,7 @@ async fn read(
         let is_corrected =
             verified.iter().any(|secret| secret.correct(backup, (index, &name), &mut bytes));
         let mut value: Value =
-            serde_json::from_slice(&bytes).map_err(|_| KubeRestoreError::NotAnObject { index })?;
+            backup::json::parse(&bytes).map_err(|_| KubeRestoreError::NotAnObject { index })?;
         if !is_dependency && !options.choice.matches_content(&bytes) {
             // The objects that do match may still need it.
             is_dependency = name.kind.is("", "Namespace") || name.kind.is_crd();

@@ -5,14 +5,16 @@
 use serde_json::{Map, Value};
 
 use crate::objects::name::KindName;
-use crate::objects::{normalize, volume_snapshot};
+use crate::objects::{json_fields, normalize, volume_snapshot};
 
 /// Returns whether two normalized objects are equal, ignoring cluster-assigned fields.
 pub(crate) fn is_same(kind: &KindName, live: &[u8], wanted: &[u8]) -> bool {
     if live == wanted {
         return true;
     }
-    let [Ok(mut live), Ok(mut wanted)] = [live, wanted].map(backup::json::parse) else { return false };
+    let [Ok(mut live), Ok(mut wanted)] = [live, wanted].map(backup::json::parse) else {
+        return false;
+    };
     fill(kind, &live, &mut wanted);
     remove_absent_owners(&live, &mut wanted);
     // Older servers write `null` for some fields that newer ones omit. For custom kinds, `null` and
@@ -79,6 +81,11 @@ pub(crate) fn fill(kind: &KindName, live: &Value, wanted: &mut Value) {
         wanted.entry("status").or_insert_with(|| status.clone());
     }
     keep_finalizers(live, wanted);
+    if kind.is("apps", "DaemonSet") {
+        // The API server counts the template's changes here, and ignores any value that it is sent.
+        let counter = "/metadata/annotations/deprecated.daemonset.template.generation";
+        json_fields::copy(live, wanted, counter);
+    }
     if is_aggregated_role(kind, live) && is_aggregated_role(kind, wanted) {
         let (Some(live), Some(wanted)) = (live.as_object(), wanted.as_object_mut()) else {
             return;

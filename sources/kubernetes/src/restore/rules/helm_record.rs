@@ -75,8 +75,7 @@ impl HelmRecord {
         }
         let mut json = Zeroizing::new(Vec::new());
         GzDecoder::new(&bytes[..]).take(RELEASE_BYTES_MAX).read_to_end(&mut json).ok()?;
-        let release =
-            backup::json::parse(&json).ok().filter(|it| it["info"].is_object())?;
+        let release = backup::json::parse(&json).ok().filter(|it| it["info"].is_object())?;
         Some(Self { object: object.clone(), release })
     }
 

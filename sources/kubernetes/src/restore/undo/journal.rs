@@ -229,7 +229,7 @@ impl KubernetesRestore<'_> {
             let never_delete = rules.names().next().and_then(|_| {
                 rules.reason_to_keep(kind, categories, &object.value(), object.is_copy())
             });
-            let volatile = object.adapted.volatile.clone();
+            let volatile = object.volatile_fields().cloned().collect();
             let is_swapped = object.target.is_swapped;
             let change = ObjectChange { existed, api_version, volatile, never_delete, is_swapped };
             changes.objects.insert(object.path.clone(), change);

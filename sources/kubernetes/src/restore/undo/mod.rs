@@ -192,6 +192,8 @@ async fn plan_saved_objects(
     });
     options.on_data_loss = DataLossPolicy::of(inputs.allows_data_loss, inputs.on_conflict);
     options.journaled = changes.objects().map(|(name, _)| name).collect();
+    options.deleted =
+        changes.objects().filter(|(_, it)| !it.existed).map(|(name, _)| name).collect();
     options.swapped =
         changes.objects().filter(|(_, it)| it.is_swapped).map(|(name, _)| name).collect();
     if !options.choice.include.is_empty() {

@@ -166,8 +166,7 @@ impl ReadinessWaiter<'_> {
         planned: &PlannedObject,
         live: &Value,
     ) -> bool {
-        let backed_up =
-            planned.backup.status.as_ref().and_then(|it| backup::json::parse(it).ok());
+        let backed_up = planned.backup.status.as_ref().and_then(|it| backup::json::parse(it).ok());
         if !backed_up.is_some_and(|it| has_same_evidence(&it, &live["status"])) {
             return false;
         }

@@ -134,9 +134,9 @@ async fn kubernetes_owners_and_autoscalers_remove_no_volume_unasked() {
         user.script("k scale sts cache --replicas 1; merge '{spec: {maxReplicas: 1}}' hpa cache")
             .await;
         user.script(&policy("Delete")).await;
-        user.run("restore --backup 1 sts/cache -n $NS --on-conflict overwrite")
-            .await
-            .assert_reasons(&[DataLoss]);
+        // The restore adds no replica that the autoscaler would remove again.
+        let restore = "restore --backup 1 sts/cache -n $NS --on-conflict overwrite | jq .changed";
+        assert_eq!(user.script(restore).await.trim(), "false");
         user.script("merge '{spec: {minReplicas: 2, maxReplicas: 5}}' hpa cache; k scale sts cache --replicas 2").await;
 
         // The undo has no copy of the StatefulSet, and still sees that the owner would scale it down.
@@ -184,7 +184,8 @@ async fn kubernetes_idle_workload_wakes_and_stopped_one_does_not() {
     // The autoscaler is not selected, and has scaled the workload up since.
     let busy = "k scale deploy idle --replicas 3; report idle ScaledToZero False NotScaledToZero";
     assert_eq!(run(busy).await, "older\n");
-    assert_eq!(run("restore deploy/idle -n $NS --on-conflict overwrite").await, "idle older\n");
+    assert_eq!(run("restore deploy/idle -n $NS --on-conflict overwrite").await, "older\n");
+    assert_eq!(run("k delete deploy idle; restore deploy/idle -n $NS").await, "idle older\n");
     assert_eq!(user.script("restore -n $NS | jq .changed").await, "false\n");
 }
 

@@ -195,8 +195,7 @@ impl Reconcilers {
             inputs.iter().filter(|it| is_reconciler(it)).filter_map(|it| plan.index_of(it));
         for object in planned.map(|at| &plan.objects[at]).filter(|it| is_changed(it)) {
             let resource = found.resources.entry(object.name.clone()).or_default();
-            let status =
-                object.backup.status.as_ref().and_then(|it| backup::json::parse(it).ok());
+            let status = object.backup.status.as_ref().and_then(|it| backup::json::parse(it).ok());
             resource[BACKED_UP_STATUS] = status.unwrap_or_default();
             resource["spec"] = object.value()["spec"].take();
         }
