@@ -155,7 +155,7 @@ async fn compatibility_released_data_stays_intact_and_usable() {
     let lock = File::create("/tmp/strongroom-released.lock").expect("a file can be made");
     until("nobody else uses that path", async || lock.try_lock().ok()).await;
     let (fixtures, commits) = (released::fixtures(), released::commits());
-    assert!(commits.len() >= 5, "{commits:?}");
+    assert!(commits.len() >= 6, "{commits:?}");
     for commit in commits {
         let mut check = Command::new("bash");
         check.arg(fixtures.join("check")).arg(strongroom()).arg(fixtures.join(commit));
