@@ -1,6 +1,8 @@
 //! Prepares the reinstallation of an agent in a pod: restores its keys, and builds the commands that
 //! install it as it was installed before.
 
+use std::path::PathBuf;
+
 use backup::OpenedBackup;
 use backup::restore::MissingAgent;
 pub use backup::restore::{AgentInstaller, AgentRelease, AgentTarget};
@@ -11,6 +13,7 @@ use bundle::BundleOrigin;
 use proto::v1::ReadPurpose;
 use proto_types::{Code, Sequence};
 use serde::Serialize;
+use serde_json::{Map, Value};
 pub use source_kubernetes::restore::write_agent_token;
 use source_kubernetes::restore::{agent_location, agent_release, write_agent_keys};
 use source_kubernetes::{KubeApi, TOKEN_ENTRY};
@@ -82,16 +85,26 @@ fn connection_args(connection: &KubeConnection, context_flag: &str) -> Vec<Strin
 }
 
 /// Returns the shell command that installs an agent, or that gives the token to one without a Helm
-/// release. `token` is not quoted, so it can be a command substitution.
-pub fn install_command(release: &AgentRelease, connection: &KubeConnection, token: &str) -> String {
+/// release. `token` is not quoted, so it can be a command substitution. The Helm values may contain
+/// secrets, so they are written to a private temporary file, which the command names.
+pub fn install_command(
+    release: &AgentRelease,
+    connection: &KubeConnection,
+    token: &str,
+) -> Result<String> {
     let namespace = release.namespace.as_str();
-    match &release.installer {
+    Ok(match &release.installer {
         AgentInstaller::Helm { release, values } => {
             let mut helm = words(&["helm", "upgrade", "--install", release, CHART]);
             helm.extend(words(&["-n", namespace, "--create-namespace"]));
             helm.extend(connection_args(connection, "--kube-context"));
-            for (key, value) in values {
-                helm.extend(words(&["--set-json", &format!("{key}={value}")]));
+            if !values.is_empty() {
+                let file = write_values(values).map_err(|error| {
+                    let message =
+                        format!("cannot write the agent's Helm values to TMPDIR: {error}");
+                    Error::new(Code::LocalIo, message)
+                })?;
+                helm.extend(words(&["-f", &file.display().to_string()]));
             }
             format!("{} --set token={token}", command_line(&helm))
         }
@@ -112,7 +125,13 @@ pub fn install_command(release: &AgentRelease, connection: &KubeConnection, toke
             let identity = write(&identity, TOKEN_ENTRY, " --server-side --force-conflicts");
             format!("{identity} && {}", write(token_secret, token_key, ""))
         }
-    }
+    })
+}
+
+fn write_values(values: &Map<String, Value>) -> std::io::Result<PathBuf> {
+    let mut file = tempfile::Builder::new().prefix("agent-values-").suffix(".json").tempfile()?;
+    serde_json::to_writer_pretty(&mut file, values)?;
+    Ok(file.keep()?.1)
 }
 
 /// Returns the command that approves the new keys of an agent. `fleet` are the flags that select the
@@ -136,7 +155,7 @@ pub fn approve_command(
 impl AgentInstallView {
     /// Builds the commands. They create the token themselves, so the restore needs neither the
     /// coordinators nor the admin role.
-    pub(crate) fn new(cluster: &str, agent: &MissingAgent, args: &RepeatedArgs) -> Self {
+    pub(crate) fn new(cluster: &str, agent: &MissingAgent, args: &RepeatedArgs) -> Result<Self> {
         let MissingAgent { release, target } = agent;
         let mut target_args = connection_args(&target.connection, "--context");
         target_args
@@ -154,17 +173,17 @@ impl AgentInstallView {
         let needs_manifests = matches!(release.installer, AgentInstaller::Manifests { .. });
         // An empty token would go unnoticed. The chart rejects any other text that is not a token.
         let install_command = if needs_manifests {
-            format!("TOKEN=$({enroll}) && {}", install_command(release, connection, "\"$TOKEN\""))
+            format!("TOKEN=$({enroll}) && {}", install_command(release, connection, "\"$TOKEN\"")?)
         } else {
-            install_command(release, connection, &format!("\"$({enroll} || echo failed)\""))
+            install_command(release, connection, &format!("\"$({enroll} || echo failed)\""))?
         };
         let approve = || approve_command(cluster, release, &target.connection, &args.fleet);
-        Self {
+        Ok(Self {
             install_command,
             needs_manifests,
             approve_command: (!restores_keys).then(approve),
             old_keys_flags: command_line(&[words(&["--shares"]), target_args].concat()),
-        }
+        })
     }
 }
 
@@ -339,6 +358,8 @@ fn no_keys(code: Code, cluster: &str, cause: &str) -> Error {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
     use serde_json::json;
 
     use super::*;
@@ -349,17 +370,22 @@ mod tests {
             KubeConnection { kubeconfig: Some(kubeconfig.into()), context: Some("my new".into()) };
         let target = AgentTarget { connection, into_cluster: Some("new".into()), signer: None };
         let args = RepeatedArgs { fleet: Vec::new(), key: words(key) };
-        AgentInstallView::new("harbour", &MissingAgent { release, target }, &args)
+        AgentInstallView::new("harbour", &MissingAgent { release, target }, &args).unwrap()
     }
 
     #[test]
-    fn install_command_repeats_the_values_and_the_key() {
-        let values = json!({"image": {"tag": "$(x)"}}).as_object().unwrap().clone();
+    fn install_command_has_the_values_in_a_private_file() {
+        let given = json!({"env": {"PASSWORD": "hunter"}});
+        let values = given.as_object().unwrap().clone();
         let view = view(AgentInstaller::Helm { release: "a".into(), values }, "/k", &["--shares"]);
+        let file = view.install_command.split(' ').skip_while(|it| *it != "-f").nth(1).unwrap();
+        assert_eq!(std::fs::metadata(file).unwrap().permissions().mode() & 0o777, 0o600);
+        assert_eq!(serde_json::from_slice::<Value>(&std::fs::read(file).unwrap()).unwrap(), given);
+        std::fs::remove_file(file).unwrap();
         assert_eq!(
-            view.install_command,
+            view.install_command.replace(file, "FILE"),
             "helm upgrade --install a deploy/helm/strongroom-agent -n ops --create-namespace \
-             --kubeconfig /k --kube-context 'my new' --set-json 'image={\"tag\":\"$(x)\"}' \
+             --kubeconfig /k --kube-context 'my new' -f FILE \
              --set token=\"$(strongroom cluster enroll harbour --again --quiet --shares \
              --kubeconfig /k --context 'my new' --into-cluster new || echo failed)\""
         );

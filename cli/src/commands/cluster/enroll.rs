@@ -204,19 +204,18 @@ pub(super) async fn enroll(arguments: EnrollArgs, context: &Context) -> Result<(
     if arguments.quiet {
         return context.screen.line(&view.token);
     }
+    let instructions = match &keys {
+        Some(keys) if !context.screen.is_json() => reinstall_instructions(&view, keys, &target)?,
+        _ if wanted.again => install_instructions(&view, true) + &lost_keys_hint(&view),
+        _ => install_instructions(&view, false),
+    };
     context.screen.show(&view, |view| {
         format!(
             "Created a one-time token for the agent of {}. It expires at {}.\n\n\
-             {}\
+             {instructions}\
              Anyone with the token can enroll as this agent, so send it over a secure channel.\n\
              It is not shown again.\n",
-            view.cluster,
-            view.expires,
-            match &keys {
-                Some(keys) => reinstall_instructions(view, keys, &target),
-                None if wanted.again => install_instructions(view, true) + &lost_keys_hint(view),
-                None => install_instructions(view, false),
-            }
+            view.cluster, view.expires,
         )
     })
 }
@@ -244,10 +243,15 @@ async fn restore_keys(
 }
 
 /// Explains how to install an agent as it was installed before.
-fn reinstall_instructions(token: &TokenView, keys: &AgentKeysView, target: &AgentTarget) -> String {
+fn reinstall_instructions(
+    token: &TokenView,
+    keys: &AgentKeysView,
+    target: &AgentTarget,
+) -> Result<String> {
     let needs_manifests = matches!(keys.release.installer, AgentInstaller::Manifests { .. });
-    let command = agent_reinstall::install_command(&keys.release, &target.connection, &token.token);
-    crate::views::restore::agent_next_step(needs_manifests, &command) + "\n\n"
+    let command =
+        agent_reinstall::install_command(&keys.release, &target.connection, &token.token)?;
+    Ok(crate::views::restore::agent_next_step(needs_manifests, &command) + "\n\n")
 }
 
 fn lost_keys_hint(token: &TokenView) -> String {

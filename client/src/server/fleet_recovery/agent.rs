@@ -110,7 +110,7 @@ impl AgentRecovery {
         agent_reinstall::write_agent_token(&keys.release, &self.target, &token).await?;
         Ok(RecoveredAgentView {
             cluster: self.cluster.clone(),
-            install_command: agent_reinstall::install_command(&keys.release, connection, &token),
+            install_command: agent_reinstall::install_command(&keys.release, connection, &token)?,
             needs_manifests: matches!(keys.release.installer, AgentInstaller::Manifests { .. }),
         })
     }

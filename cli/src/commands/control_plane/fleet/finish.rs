@@ -395,7 +395,7 @@ impl Finisher<'_> {
                 match previous {
                     Some(release) => format!(
                         "To install the agent as before, run this, and then apply any manifests of yours:\n\n  {}\n\n",
-                        install_command(&release, &self.options.connection, &token.token)
+                        install_command(&release, &self.options.connection, &token.token)?
                     ),
                     None => install_instructions(&token, true),
                 }
