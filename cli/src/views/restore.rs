@@ -7,7 +7,7 @@ use backup::restore::{
 };
 use backup::text::escape::{self, plain};
 use client::restore::agent_reinstall::AgentInstallView;
-use client::restore::{RestoreOutputOptions, cli_remarks, cli_warnings};
+use client::restore::{RestoreOutputOptions, RestoreReport, cli_remarks, cli_warnings};
 use proto_types::ByteCount;
 
 use super::diff::diff_text;
@@ -206,7 +206,7 @@ const fn outcome_label(outcome: ItemOutcome) -> &'static str {
 
 /// Renders the output that follows the plans: differences, item outcomes and summaries.
 pub(crate) fn end_lines(
-    backup: &str,
+    restored: &RestoreReport,
     plan: &RestorePlan<'_>,
     outputs: &[RestoreTargetOutput],
     asked: RestoreOutputOptions,
@@ -229,7 +229,10 @@ pub(crate) fn end_lines(
         let terminating = part.skipped_terminating().len() as u64;
         if let Some(report) = output.report.as_ref().filter(|_| !asked.is_dry_run) {
             text.push_str(&item_lines(report));
-            text.push_str(&report_lines(backup, &destination(part), report, skipped, terminating));
+            let snapshots = restored.snapshots.iter().filter(|it| it.target == part.target());
+            let snapshots: String = snapshots.map(|it| format!(" ({})", it.description)).collect();
+            let backup = format!("{}{snapshots}", restored.point);
+            text.push_str(&report_lines(&backup, &destination(part), report, skipped, terminating));
             let kept = part.extras().iter().filter(|extra| !extra.is_deleted).count() as u64;
             if kept > 0 {
                 let kept = count(kept, "item");

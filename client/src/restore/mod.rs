@@ -20,6 +20,7 @@ mod report;
 mod reviewed;
 mod safety_backup;
 mod selection;
+mod snapshot_time;
 mod undo;
 
 use std::sync::Arc;
@@ -62,6 +63,7 @@ pub use self::selection::loss::before_loss;
 pub use self::selection::objects::ObjectQuery;
 pub use self::selection::request::RestoreRequest;
 use self::selection::version_backups::VersionBackups;
+pub use self::snapshot_time::SnapshotTime;
 pub use self::undo::journal::{
     JournalState, JournaledRestore, UndoCommand, journaled_restores, remove_expired_journals,
 };

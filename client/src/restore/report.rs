@@ -16,7 +16,9 @@ use super::advice::caveats::PlanCaveats;
 use super::advice::last_complete::EarlierCompleteBackup;
 use super::selection::held_backups::BackupBeforeLoss;
 use super::selection::terminating;
-use super::{CompleteBackup, DeletionsView, HeldBackup, RestoreContext, UndoCommand, locate};
+use super::{
+    CompleteBackup, DeletionsView, HeldBackup, RestoreContext, SnapshotTime, UndoCommand, locate,
+};
 use crate::backup::TrustView;
 use crate::backup::items::targets::has_directory;
 use crate::datetime;
@@ -32,6 +34,9 @@ pub struct RestoreReport {
     pub committed: String,
     /// The signed time from the agent's clock.
     pub taken: String,
+    /// The times of the restored Vault and Consul snapshots, which can be much earlier than `taken`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub snapshots: Vec<SnapshotTime>,
     /// Whether the restore changed anything. Always `false` for a dry run or diff.
     pub changed: bool,
     /// Whether the plan has conflicts, or items that are known to fail. Only a preview has it.
@@ -82,14 +87,17 @@ impl RestoreReport {
         let is_dry_run = request.mode != RestoreMode::Apply;
         let output = RestoreOutputOptions { is_dry_run, on_conflict: request.on_conflict };
         let agent = plan.parts().find_map(|part| part.missing_agent()).filter(|_| !is_dry_run);
-        let agent = agent.map(|agent| {
+        let agent = agent.and_then(|agent| {
             AgentInstallView::new(&info.cluster_name, agent, &context.observer.repeated_args())
+                .inspect_err(|error| context.session.observer().warn(error.cli_message()))
+                .ok()
         });
         Self {
             point: info.id().to_string(),
             at: locate::asked_at(opened),
             committed: datetime::rfc3339(info.committed_ms),
             taken: datetime::rfc3339(info.taken_ms),
+            snapshots: caveats.snapshots,
             changed: has_written,
             would_fail: is_dry_run.then(|| plan.conflicts() + plan.predicted_failures() > 0),
             trust: caveats.trust,

@@ -18,5 +18,6 @@ mod seal;
 mod secrets;
 mod server_file;
 mod slow;
+mod snapshot_time;
 mod snapshot_verification;
 mod state;

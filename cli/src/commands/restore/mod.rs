@@ -391,7 +391,7 @@ impl RestoreObserver for RestorePrinter<'_> {
             }
         });
         self.context.screen.show(&advised, |RestoreOutput { report, remedy, .. }| {
-            end_lines(&report.point, &outcome.plan, &outcome.outputs, output)
+            end_lines(report, &outcome.plan, &outcome.outputs, output)
                 + &crate::error::help_lines(remedy)
                 + undo.as_deref().unwrap_or_default()
                 + &missing_data_lines(&outcome.plan, &outcome.outputs, output)

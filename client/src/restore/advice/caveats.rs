@@ -6,8 +6,8 @@ use backup::restore::{DanglingLink, RestorePlan};
 use super::last_complete::EarlierCompleteBackup;
 use crate::Result;
 use crate::backup::TrustView;
-use crate::restore::RestoreContext;
 use crate::restore::selection::missing;
+use crate::restore::{RestoreContext, SnapshotTime, snapshot_time};
 
 /// The caveats that both the plan and the report show.
 pub(crate) struct PlanCaveats {
@@ -17,6 +17,7 @@ pub(crate) struct PlanCaveats {
     pub(crate) dangling: Vec<DanglingLink>,
     /// Set if a restored source is not complete in the backup.
     pub(crate) complete: Option<EarlierCompleteBackup>,
+    pub(crate) snapshots: Vec<SnapshotTime>,
 }
 
 impl PlanCaveats {
@@ -34,12 +35,14 @@ impl PlanCaveats {
             true => None,
             false => EarlierCompleteBackup::find(opened, plan.sources(), context.session).await,
         };
-        Ok(Self { trust: TrustView::of(opened), unmet, dangling, complete })
+        let snapshots = snapshot_time::find_all(context, opened).await;
+        Ok(Self { trust: TrustView::of(opened), unmet, dangling, complete, snapshots })
     }
 
     /// Returns the notes that precede the plan.
     pub(crate) fn notes(&self, context: &RestoreContext<'_>) -> Vec<String> {
-        self.complete_backup_advice(context).into_iter().chain(self.trust.summary()).collect()
+        let snapshots = self.snapshots.iter().map(|it| it.description.clone());
+        snapshots.chain(self.complete_backup_advice(context)).chain(self.trust.summary()).collect()
     }
 
     /// Names a complete backup, if a restored source is not complete in this one.

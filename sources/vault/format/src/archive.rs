@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read};
 
 use flate2::bufread::GzDecoder;
-use proto_types::Sha256;
+use proto_types::{LogTime, Sha256};
 use serde::{Deserialize, Serialize};
 
 use crate::ArchiveError;
@@ -104,6 +104,13 @@ impl<R: Read> Read for TarReader<R> {
             Self::Plain(from) => from.read(into),
         }
     }
+}
+
+/// Returns when a snapshot was taken, by the server's clock. It needs only the start of the archive.
+pub fn time_taken(start: &[u8]) -> Option<LogTime> {
+    let mut tar = tar::Archive::new(TarReader::of(start).ok()?);
+    let seconds = tar.entries().ok()?.next()?.ok()?.header().mtime().ok()?;
+    (seconds > 0).then(|| LogTime::from_millis(seconds.saturating_mul(1000)))
 }
 
 fn is_tar(head: &[u8]) -> bool {

@@ -16,7 +16,7 @@ mod snapshot;
 pub mod spool;
 pub mod vault;
 
-pub use archive::{Archive, RaftSnapshotMeta, Server};
+pub use archive::{Archive, RaftSnapshotMeta, Server, time_taken};
 pub use chunker::{PIECE_BYTES_MAX, SnapshotChunker};
 pub use error::ArchiveError;
 pub use snapshot::{Product, Snapshot, SnapshotBytes};
