@@ -251,7 +251,7 @@ use_all! {
         temporary_viewer_tls handoff recovery_admin_tls) OPERATOR initialize;
     client::fleet_init: FleetInitView {fleet_id fleet node_id name address directory config operator
         operator_dir recovery_key_fingerprint settings keeps} InitOptions {recovery_key name
-        from_snapshot partial trial settings auto_promote policy dir listen advertise metrics_listen
+        from_snapshot partial settings auto_promote policy dir listen advertise metrics_listen
         data_dir node_name operator} find_initialized initialize_fleet;
     client::join_token: JoinToken {fleet root coordinators} (secret hash to_text from_text);
     client::joining: JoinOptions {listen advertise metrics_listen data_dir check_membership}
@@ -453,10 +453,10 @@ use_all! {
         create_first_admin_token apply_policies initialization_blocker is_recovering);
     coordinator::config: AuthorityFiles {certificate key sealed} Config {node_id name data_dir
         listen external_address metrics_listen tls authority fleet members join membership raft
-        limits scrub bucket snapshots never_snapshots certificates findings retention is_trial
+        limits scrub bucket snapshots never_snapshots certificates findings retention
         upgrade sso notifications host_cluster file} (load parse scheduled_snapshots is_for_recovery
         locations settings) HostCluster {ca_fingerprint} SharedFleetSettings (load received
-        for_trial with_auto_promotion text files sections) ConfigError;
+        with_auto_promotion text files sections) ConfigError;
     coordinator::maintenance::offline: OfflinePoint {point committed_known proved lacks};
     coordinator::snapshot_file: RestorableSnapshot {meta state counts state_bytes state_sha256
         bundles damage} (uses_bucket needs_catalog addresses knows_operator accepts_user_certificate

@@ -54,7 +54,7 @@ pub(crate) fn lost_settings(config: &Config, lost: &State) -> Vec<Command> {
         let message = format!("the lost fleet set {name}, but this one does not, so {gap}");
         FindingHandle::new(&SETTING_LOST, FindingScope::Fleet, name).raise(message).into()
     };
-    missing.filter(|_| !config.is_trial).map(raise).collect()
+    missing.map(raise).collect()
 }
 
 /// Returns the commands that raise or clear these findings. `is_rising` is whether the feature level

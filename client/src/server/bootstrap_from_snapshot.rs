@@ -98,8 +98,7 @@ pub async fn require_lost(seed: &FleetSeed, found: &RestorableSnapshot, env: &En
     )
     .with_remedy(
         "to replace a single lost coordinator, put one of these addresses in operator.toml and \
-         run `strongroom node remove` and `strongroom node token`; to initialize a second fleet \
-         for a test, pass --trial",
+         run `strongroom node remove` and `strongroom node token`",
     ))
 }
 

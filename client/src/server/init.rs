@@ -31,8 +31,6 @@ pub struct InitOptions {
     pub from_snapshot: Option<PathBuf>,
     /// Accept a damaged snapshot.
     pub partial: bool,
-    /// Create a second fleet for a test, even if the original is still running.
-    pub trial: bool,
     /// File with config sections that all coordinators share.
     pub settings: Option<PathBuf>,
     /// Promote each coordinator that joins to a voter automatically.
@@ -94,9 +92,6 @@ pub async fn initialize_fleet(
     if options.partial && options.from_snapshot.is_none() {
         return Err(Error::usage("--partial requires --from-snapshot FILE").with_flags());
     }
-    if options.trial && options.from_snapshot.is_none() {
-        return Err(Error::usage("--trial requires --from-snapshot FILE").with_flags());
-    }
     let policy = options.policy.as_deref().map(policies::file::read).transpose()?;
     let keeps =
         describe_retention(policy.as_ref().map(|(_, file)| file), options.from_snapshot.is_some());
@@ -112,9 +107,7 @@ pub async fn initialize_fleet(
                 snapshots::damage::open(file, options.partial, session.env(), session.observer())
                     .await?;
             let seed = bootstrap_from_snapshot::seed(&found, file, &recovery)?;
-            if !options.trial {
-                bootstrap_from_snapshot::require_lost(&seed, &found, session.env()).await?;
-            }
+            bootstrap_from_snapshot::require_lost(&seed, &found, session.env()).await?;
             let id = found.first_node(session.env().clock.now());
             (seed, id, bootstrap_from_snapshot::free_name(user, |name| found.knows_user(name)))
         }
@@ -140,7 +133,7 @@ pub async fn initialize_fleet(
         refuse_occupied_bucket(file, session).await?;
     }
     let node = FirstNode {
-        settings: settings.for_trial(options.trial).with_auto_promotion(options.auto_promote),
+        settings: settings.with_auto_promotion(options.auto_promote),
         policy: policy.map(|(file, _)| file.text),
         id,
         name: options.node_name.unwrap_or_else(|| format!("coordinator-{id}")),

@@ -92,13 +92,10 @@ pub struct Config {
     pub sso: Option<SsoConfig>,
     /// Thresholds for the findings that the leader raises.
     pub findings: FindingsConfig,
-    /// The receivers of notifications, and the heartbeat. A trial restore has neither.
+    /// The receivers of notifications, and the heartbeat.
     pub notifications: NotificationsConfig,
     /// Settings for pruning, which the leader performs.
     pub retention: RetentionConfig,
-    /// Whether this fleet is a trial restore of a running fleet, whose bucket and snapshots it must
-    /// not modify.
-    pub is_trial: bool,
     /// Feature level cap that allows a rollback to an older version.
     pub upgrade: UpgradeConfig,
     /// The Kubernetes cluster in which this coordinator runs. `coordinator up` sets it.
@@ -203,7 +200,7 @@ impl Config {
         let mut table: toml::Table = toml::from_str(&text)
             .map_err(|error| failed(vec![describe_toml_error(&text, &error, line_label)]))?;
         environment::apply(&mut table, overrides).map_err(failed)?;
-        let sections = settings::sections_of(&table);
+        let sections = settings::sections_of(&table).map_err(|problem| failed(vec![problem]))?;
         RawCoordinatorConfig::deserialize(toml::Value::Table(table))
             .map_err(|error| vec![describe_toml_error("", &error, line_label)])
             .and_then(|file| Self::check(file, sections, directory))
@@ -228,9 +225,9 @@ impl Config {
         locate: impl Fn(usize) -> String,
     ) -> Result<Self, Vec<String>> {
         let refused = |error| vec![describe_toml_error(text, &error, &locate)];
-        let file: RawCoordinatorConfig = toml::from_str(text).map_err(refused)?;
         let table: toml::Table = toml::from_str(text).map_err(refused)?;
-        Self::check(file, settings::sections_of(&table), directory)
+        let sections = settings::sections_of(&table).map_err(|problem| vec![problem])?;
+        Self::check(toml::from_str(text).map_err(refused)?, sections, directory)
     }
 
     /// Returns the scheduled snapshots that are in effect. The default begins when the fleet stores

@@ -13,7 +13,7 @@ use super::validation::RawCoordinatorConfig;
 use super::{Config, describe_toml_error, line_label};
 
 /// Sections that apply to the whole fleet.
-const SECTIONS: [&str; 13] = [
+const SECTIONS: [&str; 12] = [
     "membership",
     "raft",
     "limits",
@@ -26,7 +26,6 @@ const SECTIONS: [&str; 13] = [
     "notify",
     "heartbeat",
     "retention",
-    "trial",
 ];
 /// Sections whose feature is off without them.
 const FEATURE_SECTIONS: [&str; 3] = ["sso", "notify", "heartbeat"];
@@ -100,12 +99,20 @@ fn refused(what: impl Into<String>) -> ApiError {
     ApiError::new(Code::InvalidConfig, what)
 }
 
-/// Returns the sections of a config that apply to the whole fleet.
-pub(super) fn sections_of(table: &toml::Table) -> toml::Table {
+/// Returns the sections of a config that apply to the whole fleet. Fails for a trial fleet, which would
+/// otherwise act as the fleet that it was copied from, and take over its bucket.
+pub(super) fn sections_of(table: &toml::Table) -> Result<toml::Table, String> {
+    if table.contains_key("trial") {
+        return Err("[trial]: trial fleets are no longer supported, because their admins can act in \
+            the original fleet. Erase the trial's coordinators and logins, and run `strongroom fleet \
+            authority rotate` in the original fleet. Do not just remove the section, or this copy \
+            can take over the bucket"
+            .to_owned());
+    }
     let sections = table.iter().filter(|(name, _)| SECTIONS.contains(&name.as_str()));
     // An empty list has no header, and would become part of the table that it is written after.
     let sections = sections.filter(|(_, section)| !section.as_array().is_some_and(Vec::is_empty));
-    sections.map(|(name, section)| (name.clone(), section.clone())).collect()
+    Ok(sections.map(|(name, section)| (name.clone(), section.clone())).collect())
 }
 
 /// Returns the table of each section with its name. The tables of a list are named `SECTION.INDEX`.
@@ -130,7 +137,7 @@ fn tables_of(sections: &mut toml::Table) -> Vec<(String, &mut toml::Table)> {
 fn validate(text: &str, directory: &Path) -> Result<toml::Table, String> {
     let describe = |error| describe_toml_error(text, &error, line_label);
     let mut document = DeTable::parse(text).map_err(describe)?;
-    let sections = sections_of(&toml::from_str(text).map_err(describe)?);
+    let sections = sections_of(&toml::from_str(text).map_err(describe)?)?;
     let placeholders = DeTable::parse(PLACEHOLDERS).map_err(describe)?.into_inner().into_iter();
     document
         .get_mut()
@@ -182,7 +189,7 @@ impl SharedFleetSettings {
         let table: toml::Table = toml::from_str(text).map_err(|error| {
             refused(format!("invalid shared fleet settings: {}", error.message()))
         })?;
-        let mut table = sections_of(&table);
+        let mut table = sections_of(&table).map_err(refused)?;
         let sections: Vec<String> = tables_of(&mut table).into_iter().map(|it| it.0).collect();
         let belongs = |file: &SettingsFile| {
             let mut names = sections.iter().flat_map(|section| {
@@ -197,17 +204,6 @@ impl SharedFleetSettings {
             ))),
             None => Ok(Self { table, files }),
         }
-    }
-
-    /// Adds or removes the section that marks the fleet as a trial restore of a running fleet.
-    #[must_use]
-    pub fn for_trial(mut self, is_trial: bool) -> Self {
-        self.table.remove("trial");
-        if is_trial {
-            let section = [("beside_running_fleet".to_owned(), toml::Value::Boolean(true))];
-            self.table.insert("trial".to_owned(), toml::Table::from_iter(section).into());
-        }
-        self
     }
 
     /// Enables the automatic promotion of joined coordinators if `enable` is set.
@@ -238,7 +234,7 @@ impl SharedFleetSettings {
     /// Returns the headers of the shared sections that `config` lacks: those whose feature is therefore
     /// off, and those that have defaults.
     pub fn absent_sections(config: &toml::Table) -> (Vec<String>, Vec<String>) {
-        let absent = SECTIONS.into_iter().filter(|it| *it != "trial" && !config.contains_key(*it));
+        let absent = SECTIONS.into_iter().filter(|it| !config.contains_key(*it));
         let headers =
             absent.map(|it| if it == "notify" { format!("[[{it}]]") } else { format!("[{it}]") });
         headers.partition(|it| FEATURE_SECTIONS.contains(&it.trim_matches(['[', ']'])))

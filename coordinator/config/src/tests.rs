@@ -180,9 +180,9 @@ fn notification_urls_are_inherited_but_never_shown() {
     let received = SharedFleetSettings::received(&settings.text(), settings.files().to_vec());
     assert_eq!(received.unwrap().sections(), ["heartbeat", "notify"]);
 
-    let trial = format!("{text}[trial]\nbeside_running_fleet = true\n");
-    let trial = Config::parse(&trial, directory.path()).unwrap().notifications;
-    assert!(trial.receivers.is_empty() && trial.heartbeat.is_none());
+    // A coordinator must not join a trial fleet as an ordinary member.
+    let trial = SharedFleetSettings::received("[trial]\nbeside_running_fleet = true\n", Vec::new());
+    assert!(trial.unwrap_err().message().contains("[trial]"));
 }
 
 #[test]

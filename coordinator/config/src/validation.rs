@@ -66,15 +66,7 @@ pub(super) struct RawCoordinatorConfig {
     #[serde(default)]
     retention: RetentionConfig,
     #[serde(default)]
-    trial: TrialFile,
-    #[serde(default)]
     upgrade: UpgradeConfig,
-}
-
-#[derive(Deserialize, Default)]
-#[serde(deny_unknown_fields)]
-struct TrialFile {
-    beside_running_fleet: bool,
 }
 
 #[derive(Deserialize)]
@@ -140,9 +132,7 @@ impl Config {
         if let Some(bucket) = &bucket {
             bucket.check("bucket", "url", &mut problems);
         }
-        let is_trial = file.trial.beside_running_fleet;
-        let never_snapshots =
-            is_trial || file.snapshots.as_ref().is_some_and(SnapshotsFile::is_never);
+        let never_snapshots = file.snapshots.as_ref().is_some_and(SnapshotsFile::is_never);
         let snapshots = file.snapshots.filter(|_| !never_snapshots);
         let default_snapshots = (snapshots.is_none() && !never_snapshots && bucket.is_some())
             .then(SnapshotsFile::default);
@@ -187,12 +177,10 @@ impl Config {
             snapshots,
             default_snapshots,
             never_snapshots,
-            is_trial,
             certificates: file.certificates,
             sso,
             findings: file.findings,
-            // Its heartbeat would hide an outage of the running fleet.
-            notifications: if is_trial { NotificationsConfig::default() } else { notifications },
+            notifications,
             retention: file.retention,
             upgrade: file.upgrade,
             host_cluster: None,

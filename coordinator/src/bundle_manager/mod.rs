@@ -85,8 +85,6 @@ struct BundleManagerInner {
     fence: Arc<bucket::fence::Fence>,
     /// Signs the fleet record.
     tls: Arc<TlsMaterial>,
-    /// Whether the bucket belongs to a running fleet, of which this one is a trial restore.
-    is_trial: bool,
     /// A log index whose changes the clusters' catalog records are known to include (invariant B7).
     cataloged_index: AtomicU64,
     /// The same for the fleet record.
@@ -196,7 +194,6 @@ impl BundleManager {
         raft: RaftNode,
         peers: Peers,
         tls: Arc<TlsMaterial>,
-        is_trial: bool,
     ) -> Self {
         let NodeStores { store, bucket, ledger, inline, snapshots, room } = stores;
         let fence = bucket::fence::Fence::new(raft.clone());
@@ -210,7 +207,6 @@ impl BundleManager {
                 bucket,
                 fence,
                 tls,
-                is_trial,
                 cataloged_index: AtomicU64::new(0),
                 recorded_index: AtomicU64::new(0),
                 scrubs: AtomicU64::new(0),

@@ -16,11 +16,7 @@ use coordinator_config::Config;
 /// Fails while the bucket belongs to another fleet or is unusable. The fleet must then wait.
 pub(crate) async fn prepare(shared: &ServiceContext) -> Result<Option<Command>, ApiError> {
     let config = &shared.config;
-    if config.bucket.is_none()
-        || config.is_trial
-        || shared.is_for_recovery
-        || is_from_snapshot(config)
-    {
+    if config.bucket.is_none() || shared.is_for_recovery || is_from_snapshot(config) {
         return Ok(None);
     }
     let installation = match config.host_cluster {

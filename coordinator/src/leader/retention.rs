@@ -203,7 +203,7 @@ impl ClusterWork<'_> {
             let state = raft.local().state;
             // Pruned numbers would hide that the catalog has other backups under them.
             let bundle_manager = &self.shared.bundle_manager;
-            if !self.shared.config.is_trial && !bundle_manager.knows_catalog_of(&state, cluster) {
+            if !bundle_manager.knows_catalog_of(&state, cluster) {
                 break;
             }
             let copy = state.clone();

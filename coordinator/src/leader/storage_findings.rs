@@ -16,9 +16,8 @@ pub(crate) fn due_commands(
     let is_restored = state.fleet().is_some_and(|fleet| fleet.generation > 0);
     let mut commands = Vec::from_iter(occupied.reconcile(state, None).filter(|_| is_restored));
 
-    // A trial may not use its bucket, and an empty fleet has to be restored first.
-    let may_use_bucket =
-        !config.is_trial && !waits_for_restore && occupied.open_finding(state).is_none();
+    // An empty fleet has to be restored first.
+    let may_use_bucket = !waits_for_restore && occupied.open_finding(state).is_none();
     let is_unused = (config.bucket.is_some() || state.is_leaving_bucket_unasked())
         && may_use_bucket
         && state.location().to == BundleLocation::Disks;

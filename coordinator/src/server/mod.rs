@@ -213,7 +213,6 @@ async fn serve(
         raft.clone(),
         peers.clone(),
         tls.clone(),
-        config.is_trial,
     );
     let audit_copy = bucket.clone().map(|bucket| audit::AuditBucketCopy {
         env: env.clone(),

@@ -214,9 +214,6 @@ impl CatalogService {
             v1::get_point_request::Which::AtMs(at) => *at,
             v1::get_point_request::Which::Newest(_) => u64::MAX,
         });
-        if self.0.config.is_trial {
-            return Ok(());
-        }
         let has_newer = self.0.bundle_manager.catalog_has_newer(state, cluster.id, found, until);
         // Agents must keep backing up. After `POINT_NOT_FOUND`, all releases get the parent of their
         // next backup from a new session.

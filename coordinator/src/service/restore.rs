@@ -204,10 +204,6 @@ impl RestoreService {
 
     /// Checks that this fleet may take over the bucket.
     async fn require_claiming(&self) -> Result<(), ApiError> {
-        if self.0.config.is_trial {
-            let text = "a trial fleet cannot take over the bucket, which belongs to the live fleet";
-            return Err(ApiError::new(Code::Conflict, text));
-        }
         if !self.0.has_level(RECOVERY_LEVEL).await? {
             let text = format!(
                 "cannot take over the bucket below feature level {}; upgrade every coordinator, and \
@@ -292,9 +288,7 @@ impl RestoreService {
         let unclaimed = Command::FinishRestore(FinishRestore { restore });
         if keep_in_bucket {
             self.require_claiming().await?;
-        } else if shared.config.is_trial
-            || bundle_manager.bucket_url().is_none()
-            || !shared.has_level(RECOVERY_LEVEL).await?
+        } else if bundle_manager.bucket_url().is_none() || !shared.has_level(RECOVERY_LEVEL).await?
         {
             return Ok(unclaimed);
         }
@@ -350,7 +344,7 @@ impl RestoreService {
     async fn warn_if_unfenced(&self, generation: u32) {
         let state = self.0.raft.local().state;
         let is_unclaimed = state.location().changed.get() != 0 && state.location().name_base == 0;
-        if !is_unclaimed || self.0.config.is_trial || state.level() < RECOVERY_LEVEL {
+        if !is_unclaimed || state.level() < RECOVERY_LEVEL {
             return;
         }
         let empties = state.is_left_in_bucket() && !state.is_leaving_bucket_unasked();

@@ -27,6 +27,11 @@ const CORRECTED: &[(&str, &str, i32, &str)] = &[
     ("06320ed", "restore --cluster hollow ", 5, "restoring an empty backup reported success"),
 ];
 
+/// Flags that were removed on purpose: the command, the flag and the reason. Each is also listed in
+/// `CHANGELOG.md`.
+const REMOVED: &[(&str, &str, &str)] =
+    &[("fleet init", "trial", "a trial's admin could act in the original fleet")];
+
 /// The result of one line of the script.
 struct Step {
     call: String,
@@ -293,6 +298,9 @@ fn check_spellings(program: &Path, words: &[&str], current: &clap::Command) -> u
         let name = line.get(2..).and_then(|rest| rest.split(' ').next()).unwrap_or_default();
         if let Some(flag) = line.get(6..).and_then(|rest| rest.strip_prefix("--")) {
             let flag = flag.split(' ').next().unwrap_or_default();
+            if REMOVED.iter().any(|(command, it, _)| *command == words.join(" ") && *it == flag) {
+                continue;
+            }
             let is_it = |it: &clap::Arg| {
                 it.get_long() == Some(flag)
                     || it.get_all_aliases().is_some_and(|all| all.contains(&flag))

@@ -305,14 +305,30 @@ async fn assert_reinit_rejected_while_running(fleet: &BootstrappedFleet) {
     let again = ["fleet", "init", "--from-snapshot", &snapshot, "--recovery-key", &key];
     let again = [&again[..], &["--dir", &directory, "--listen", fleet.hosts[3].address()]].concat();
     let done = fleet.hosts[3].run(&again).await;
-    let parts = ["coordinator-2", "node remove", "--trial"];
+    let parts = ["coordinator-2", "node remove"];
     done.assert_refused("a fleet that runs", Code::Conflict, &parts);
     assert!(!Path::new(&directory).exists());
-    let trial = fleet.hosts[3].run(&[&again[..], &["--trial"]].concat()).await.success().json();
-    assert_eq!(trial["operator"], "admin-2");
-    let config = coordinator::config::Config::load(&Path::new(&directory).join("coordinator.toml"));
-    assert!(config.expect("a config").is_trial);
-    assert!(trial["node_id"].as_u64().is_some_and(|id| id > 3), "{trial}");
+}
+
+#[tokio::test]
+async fn coordinator_of_a_trial_fleet_refuses_to_start() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let at = |name: &str| directory.path().join(name).display().to_string();
+    let (cli, config) = (Cli::without_user(), at("trial/coordinator.toml"));
+    cli.json(&["key", "init", "--out", &at("keys")]).await;
+    let (public, port) = (at("keys/recovery.pub"), tests::host::ports::Port::reserve());
+    let address = port.address();
+    let init = ["fleet", "init", "--name", "a", "--recovery-pub", &public, "--listen", &address];
+    cli.json(&[&init[..], &["--dir", &at("trial")]].concat()).await;
+    let text = std::fs::read_to_string(&config).expect("a config");
+    std::fs::write(&config, text + "\n[trial]\nbeside_running_fleet = true\n").expect("written");
+
+    let parts = ["[trial]", "Erase", "fleet authority rotate"];
+    let started = cli.run(&["coordinator", "run", "--config", &config]).await;
+    started.assert_refused("a trial", Code::InvalidConfig, &parts);
+    let copied =
+        cli.run(&[&init[..], &["--dir", &at("new"), "--settings", &config]].concat()).await;
+    copied.assert_refused("its settings", Code::InvalidConfig, &parts);
 }
 
 #[tests::simulated]

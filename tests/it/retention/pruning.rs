@@ -232,7 +232,7 @@ async fn next_watched_backup(fleet: &Fleet, after: Option<v1::ReadInfo>) -> v1::
 async fn invariant_b2_pruning_deletes_bundles_from_bucket() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::start(directory.path());
-    let mut fleet =
+    let fleet =
         start_fleet_keeping_last_two(&format!("[bucket]\n{}", s3.config("url", "bundles"))).await;
     let (agent, cli) = (agent_of(&fleet).await, fleet.admin_cli());
     change_and_back_up(&agent, 1).await;
@@ -255,30 +255,4 @@ async fn invariant_b2_pruning_deletes_bundles_from_bucket() {
     assert_eq!(objects.len(), needed.len(), "{objects:?}");
     assert!(needed.iter().all(|id| objects.iter().any(|name| name.contains(&id.to_string()))));
     assert_restores(&fleet, &agent, 5, &last).await;
-
-    // Like any restored fleet, a trial fleet fetches all bundles to its disks. It does not modify
-    // the bucket.
-    let snapshot = fleet.scratch("files").join("state.snapshot");
-    cli.json(&["snapshot", "save", text(&snapshot)]).await;
-    fleet.stop_all().await;
-    for id in NODES {
-        std::fs::remove_dir_all(fleet.node(id).data()).expect("removed");
-        fleet.node(id).edit_config("[limits]", "[trial]\nbeside_running_fleet = true\n[limits]");
-    }
-    fleet.start_and_wait().await;
-    let key = fleet.recovery_files();
-    cli.json(&["snapshot", "restore", text(&snapshot), "--recovery-key", text(&key)]).await;
-    let is_back = |status: &Value| status["home"] == "disks" && status["settled"] == true;
-    wait_for_bundle_status(&fleet, "all is on the disks", is_back).await;
-    let back = cli.run(&["fleet", "bundles", "--to", "bucket"]).await;
-    back.assert_refused("a trial", Code::Conflict, &["[trial]"]);
-    // Allow time for the rounds in which a normal fleet would delete the objects.
-    assert_restores(&fleet, &agent, 5, &last).await;
-    fleet.make_leader(Fleet::others(fleet.leader().await)[0]).await;
-    cli.json(&["node", "scrub"]).await;
-    let status = cli.json(&["fleet", "bundles", "status"]).await;
-    assert_eq!(
-        (&status["objects_to_delete"], crate::bucket::store::objects(&s3)),
-        (&json!(needed.len()), objects)
-    );
 }

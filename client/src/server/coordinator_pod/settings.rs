@@ -13,7 +13,8 @@ use super::config::STATUS_PORT;
 use crate::access::login::helm_chart::GRPC_PORT;
 use crate::{Error, Result};
 
-/// The keys that `fleet init` and `coordinator join` write, and that the values cannot set.
+/// The keys that `fleet init` and `coordinator join` write, and that the values cannot set. `trial`
+/// is kept so that the merged config is refused.
 const IDENTITY_KEYS: [&str; 9] =
     ["node_id", "name", "data_dir", "join", "tls", "authority", "fleet", "members", "trial"];
 const EXTERNAL_ADDRESS: &str = "external_address";

@@ -27,8 +27,7 @@ const LISTING_INTERVAL_MS: u64 = 10_000;
 fn still_running(evidence: &str) -> Error {
     let message = format!("cannot recover a fleet that is still running: {evidence}");
     let step = "to replace these coordinators, stop all of them";
-    let others = "to replace only some, see `strongroom node remove`. To rehearse a recovery, see \
-                  docs/operations/all-lost.md";
+    let others = "to replace only some, see `strongroom node remove`";
     Error::new(Code::Conflict, message)
         .with_advice(FailureReason::Blocked.with_step(step))
         .and_remedy(others)

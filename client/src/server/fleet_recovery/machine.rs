@@ -82,7 +82,7 @@ impl MachineTarget {
         options.data_dir = options.data_dir.as_deref().map(absolute).transpose()?;
         options.dir = absolute(&options.dir)?;
         let given = load_settings(options.settings.as_deref(), session)?;
-        let mut settings = given.for_trial(false).with_auto_promotion(true);
+        let mut settings = given.with_auto_promotion(true);
         if let Some(section) = settings.section("bucket") {
             require_same_bucket(
                 section,

@@ -41,8 +41,7 @@ const SEND_RATE_MIN: u64 = 256 << 10;
 const BUSY_PAUSE: Duration = Duration::from_secs(10);
 
 const BUCKET_UNUSED: &str = "the snapshot's fleet stored its backups in a bucket, but this one stores \
-    new backups only on the coordinators' disks. Unless this is a trial, run `strongroom fleet bundles \
-    --to bucket`";
+    new backups only on the coordinators' disks. Run `strongroom fleet bundles --to bucket`";
 
 /// Options of [`Client::restore_snapshot`].
 #[derive(Debug, Clone, Default)]

@@ -36,13 +36,12 @@ struct AccessSync {
 }
 
 /// Keeps the access records current while this node is the leader, until the future is dropped.
-pub(crate) async fn maintain(bundle_manager: &BundleManager, is_trial: bool) {
+pub(crate) async fn maintain(bundle_manager: &BundleManager) {
     let (inner, mut sync) = (&bundle_manager.inner, AccessSync::default());
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let state = inner.raft.local().state;
-        if is_trial
-            || inner.bucket.is_none()
+        if inner.bucket.is_none()
             || !inner.raft.status().is_leader
             || state.location().changed.get() == 0
             || bundle_manager.require_not_superseded().is_err()
@@ -77,7 +76,7 @@ fn wanted_records(state: &State) -> AccessRecords {
     }
 }
 
-/// Returns whether every coordinator may write and erase records. That is never so in a trial restore.
+/// Returns whether every coordinator may write and erase records.
 fn is_in_bucket(state: &State) -> bool {
     state.location().to == BundleLocation::Bucket
 }

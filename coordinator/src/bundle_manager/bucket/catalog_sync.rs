@@ -108,7 +108,7 @@ struct CatalogSync {
 }
 
 /// Keeps the catalog current while this node is the leader, until the future is dropped.
-pub(crate) async fn maintain(bundle_manager: &BundleManager, is_trial: bool) {
+pub(crate) async fn maintain(bundle_manager: &BundleManager) {
     let mut sync = CatalogSync::default();
     let mut has_failed = false;
     loop {
@@ -116,9 +116,8 @@ pub(crate) async fn maintain(bundle_manager: &BundleManager, is_trial: bool) {
         let view = bundle_manager.inner.raft.local();
         let (state, location) = (&view.state, view.state.location());
         let was_used = location.changed.get() != 0;
-        // A trial shares the bucket with a running fleet, and a new fleet may await its restore.
-        if is_trial
-            || bundle_manager.inner.bucket.is_none()
+        // A new fleet may await its restore.
+        if bundle_manager.inner.bucket.is_none()
             || !bundle_manager.inner.raft.status().is_leader
             || (!was_used && state.clusters().next().is_none())
             || bundle_manager.require_not_superseded().is_err()

@@ -260,9 +260,8 @@ impl BundleManager {
     pub(crate) fn require_not_superseded(&self) -> Result<(), ApiError> {
         let (inner, state) = (&self.inner, self.inner.raft.local().state);
         let seen = inner.fence.seen.load(Ordering::SeqCst);
-        // A trial only reads the bucket, and a fleet that has never used it may await its restore.
-        match !inner.is_trial && state.location().changed.get() != 0 && state.is_superseded_by(seen)
-        {
+        // A fleet that has never used the bucket may await its restore.
+        match state.location().changed.get() != 0 && state.is_superseded_by(seen) {
             true => Err(superseded_error(seen)),
             false => Ok(()),
         }
@@ -278,7 +277,7 @@ impl BundleManager {
         if needs_bucket {
             let listing = self.blocking("list-claims", |inner| inner.check_claims()).await;
             if listing.is_err() && self.require_not_superseded().is_ok() {
-                // A trial ignores the claims.
+                // A fleet that has never used the bucket ignores the claims.
                 let is_claimed =
                     state.is_superseded_by(self.inner.fence.seen.load(Ordering::SeqCst));
                 return if is_claimed { Ok(()) } else { listing };

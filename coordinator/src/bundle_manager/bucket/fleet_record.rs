@@ -113,9 +113,7 @@ impl BundleManager {
     pub(crate) fn has_fleet_record(&self, state: &State) -> bool {
         let location = state.location();
         let is_leaving = !location.settled && self.inner.bucket.is_some();
-        !self.inner.is_trial
-            && state.level() >= RECOVERY_LEVEL
-            && (location.to == BundleLocation::Bucket || is_leaving)
+        state.level() >= RECOVERY_LEVEL && (location.to == BundleLocation::Bucket || is_leaving)
     }
 
     /// Writes a record with the changes up to `index`. They are committed already, so a failure only
@@ -171,9 +169,8 @@ impl BundleManager {
         let location = state.location();
         let has_left =
             location.changed.get() != 0 && location.to == BundleLocation::Disks && location.settled;
-        let is_own = !self.inner.is_trial && state.level() >= RECOVERY_LEVEL;
         // Backups that only the catalog lists need the record too.
-        if !has_left || !is_own || !self.knows_whole_catalog(state) {
+        if !has_left || state.level() < RECOVERY_LEVEL || !self.knows_whole_catalog(state) {
             return Ok(false);
         }
         let generation = generation_of(state);

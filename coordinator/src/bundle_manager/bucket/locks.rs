@@ -160,7 +160,6 @@ impl BundleManager {
             let state = self.inner.raft.local().state;
             // A lock with a wrong date could never be shortened (invariant T1).
             if !self.inner.raft.status().is_leader
-                || self.inner.is_trial
                 || state.time_is_frozen()
                 || state.level() < BUCKET_CHECKS_LEVEL
                 || self.require_not_superseded().is_err()

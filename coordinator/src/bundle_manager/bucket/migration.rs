@@ -45,24 +45,22 @@ struct ReleasedObjects {
     names: BTreeSet<(LogIndex, BundleId)>,
 }
 
-/// Runs the bucket maintenance tasks until the future is dropped. In a trial restore, the objects
-/// belong to a running fleet and are not deleted.
+/// Runs the bucket maintenance tasks until the future is dropped.
 pub(crate) async fn maintain_bucket(bundle_manager: &BundleManager) {
-    let is_trial = bundle_manager.inner.is_trial;
     tokio::join!(
-        run_migration(bundle_manager, is_trial),
+        run_migration(bundle_manager),
         monitor_reachability(bundle_manager),
         inventory::run_listings(bundle_manager),
-        access_catalog::maintain(bundle_manager, is_trial),
-        catalog_sync::maintain(bundle_manager, is_trial),
+        access_catalog::maintain(bundle_manager),
+        catalog_sync::maintain(bundle_manager),
         fleet_record::maintain(bundle_manager)
     );
 }
 
-async fn run_migration(bundle_manager: &BundleManager, is_trial: bool) {
+async fn run_migration(bundle_manager: &BundleManager) {
     let mut released = ReleasedObjects::default();
     loop {
-        let is_busy = match bundle_manager.migration_round(is_trial, &mut released).await {
+        let is_busy = match bundle_manager.migration_round(&mut released).await {
             Ok(is_busy) => is_busy,
             Err(error) => {
                 tracing::debug!(%error, "bundle storage maintenance failed; will retry");
@@ -153,11 +151,7 @@ impl BundleManager {
     }
 
     /// Runs one round on the leader. Returns whether the next round should follow soon.
-    async fn migration_round(
-        &self,
-        is_trial: bool,
-        released: &mut ReleasedObjects,
-    ) -> Result<bool, ApiError> {
+    async fn migration_round(&self, released: &mut ReleasedObjects) -> Result<bool, ApiError> {
         let raft = &self.inner.raft;
         let state = raft.local().state;
         let location = *state.location();
@@ -169,12 +163,11 @@ impl BundleManager {
         let view = raft.applied(raft.read_index().await?).await?;
         // A missing bucket must not block a migration away from it. The reachability check reports
         // the problem.
-        let deleted = if is_trial { Ok(0) } else { self.delete_released_objects(released).await };
-        let deleted = deleted.unwrap_or_else(|error| {
+        let deleted = self.delete_released_objects(released).await.unwrap_or_else(|error| {
             tracing::debug!(%error, "cannot delete unreferenced bucket objects; will retry");
             0
         });
-        if !is_trial && view.state.is_leaving_bucket_unasked() {
+        if view.state.is_leaving_bucket_unasked() {
             return Ok(deleted > 0);
         }
         let location = *view.state.location();
@@ -201,7 +194,6 @@ impl BundleManager {
             }
             // Backups that are committed after `view` have head records.
             if location.to == BundleLocation::Bucket
-                && !is_trial
                 && let Err(error) = self.write_full_records(&view).await
             {
                 tracing::warn!(

@@ -29,11 +29,6 @@ impl ServiceContext {
         // This runs even if the bucket is already the location, because a bucket that has lost its
         // marker is reused only at an admin's request.
         if to == BundleLocation::Bucket {
-            if self.config.is_trial {
-                let reason = "this is a trial fleet, and its bucket belongs to the live fleet; once the live \
-                    fleet is permanently gone, remove [trial] from every config";
-                return Err(ApiError::new(Code::Conflict, reason));
-            }
             self.claim_bucket().await?;
         }
         let finishes = to == BundleLocation::Disks && state.is_leaving_bucket_unasked();

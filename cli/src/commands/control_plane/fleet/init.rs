@@ -56,11 +56,6 @@ pub struct InitArgs {
     /// With --from-snapshot, accept a damaged snapshot if the fleet's ID, name and CA are intact
     #[arg(long)]
     pub partial: bool,
-    /// With --from-snapshot, create a test copy while the original fleet is running. Run the
-    /// copy only on a host that no agent connects to. The test fleet reads the original's
-    /// bucket, deletes nothing from it and saves no snapshots
-    #[arg(long)]
-    pub trial: bool,
     /// Copy shared settings such as [snapshots], [bucket] and [limits] from a coordinator config,
     /// or from a file with only those sections
     #[arg(long, value_name = "FILE", env = "STRONGROOM_INIT_SETTINGS")]
@@ -176,7 +171,6 @@ async fn initialize(arguments: InitArgs, context: &Context) -> Result<FleetInitV
         name: arguments.name,
         from_snapshot: arguments.from_snapshot,
         partial: arguments.partial,
-        trial: arguments.trial,
         settings: arguments.settings,
         auto_promote: arguments.auto_promote,
         policy: arguments.policy,
