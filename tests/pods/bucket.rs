@@ -93,7 +93,8 @@ fn fleet_recovers_from_its_bucket_after_losing_all_volumes() {
         scenario.until_output(&log, "fleet recover --namespace strongroom --shares");
     }
     let recover = guide_script(&scenario, "Recovering from the loss of all volumes");
-    let recover = minio.with_credentials(&format!("{} --old-fleet-is-off", recover.trim_end()));
+    let recover =
+        minio.with_credentials(&format!("{} --old-fleet-is-off --yes", recover.trim_end()));
     scenario.run(&recover);
     let voters = scenario.voters();
     assert_eq!(voters.len(), 3);

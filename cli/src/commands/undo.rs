@@ -4,13 +4,13 @@ use std::path::PathBuf;
 
 use backup::restore::{Advice, AdviceReader, RequestChange};
 use clap::{Args, ValueEnum};
+use client::Result;
 use client::backup::formats::server_file::ServerFile;
 use client::restore::agent_reinstall::RepeatedArgs;
 use client::restore::{
     CommandLine, ConflictPolicy, UndoObserver, UndoOptions, UndoReport, UndoRequest,
     journaled_restores,
 };
-use client::{Error, Result};
 use serde::Serialize;
 
 use super::flags::key_args::KeyArgs;
@@ -171,18 +171,14 @@ impl UndoObserver for UndoPrinter<'_> {
 
     fn confirm(&self, report: &UndoReport) -> Result<()> {
         let screen = &self.context.screen;
-        if self.arguments.yes {
-            return Ok(());
-        }
-        if screen.captured().is_some() || !prompt::is_interactive() {
-            return Err(Error::usage(
-                "undo needs confirmation, and there is no terminal; nothing was changed",
-            )
-            .with_remedy("review the plan, then run the command again with --yes"));
-        }
         // JSON output comes only at the end, so the question includes the plan.
         let plan = if screen.is_json() { self.plan(report) } else { String::new() };
-        prompt::confirm(&format!("{plan}Undo this restore?"))
+        prompt::require_consent(
+            screen,
+            self.arguments.yes,
+            "undo",
+            &format!("{plan}Undo this restore?"),
+        )
     }
 
     fn finished(&self, report: &UndoReport) -> Result<()> {

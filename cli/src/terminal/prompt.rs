@@ -7,6 +7,7 @@ use client::{Error, Result};
 use proto_types::Code;
 use zeroize::Zeroizing;
 
+use crate::output::Screen;
 use crate::terminal::share_entry::NoEchoGuard;
 
 /// Supplies the passphrase of the personal key without a prompt.
@@ -37,7 +38,35 @@ fn read_line_from(input: impl BufRead) -> Result<Zeroizing<String>> {
     Ok(line)
 }
 
-/// Fails unless the user answers yes. The caller checks [`is_interactive`].
+/// Returns whether a person can answer a prompt. A program that captures the output cannot.
+pub(crate) fn can_ask(screen: &Screen) -> bool {
+    screen.captured().is_none() && is_interactive()
+}
+
+/// Returns whether the user must still be asked about `action`, given their `--yes` flag. Fails if
+/// nobody can be asked: a missing terminal is never consent.
+pub(crate) fn must_ask(screen: &Screen, yes: bool, action: &str) -> Result<bool> {
+    if yes || can_ask(screen) {
+        return Ok(!yes);
+    }
+    let message =
+        format!("{action} needs confirmation, and there is no terminal; nothing was changed");
+    Err(Error::usage(message).with_remedy("to confirm it, run the command again with --yes"))
+}
+
+/// Fails unless the user has passed `--yes`, or answers `question` with yes. Call it before the first
+/// change, and only if there is something to confirm.
+pub(crate) fn require_consent(
+    screen: &Screen,
+    yes: bool,
+    action: &str,
+    question: &str,
+) -> Result<()> {
+    if must_ask(screen, yes, action)? { confirm(question) } else { Ok(()) }
+}
+
+/// Fails unless the user answers yes. It is for offers and checks that `--yes` does not answer, and
+/// that the caller declines unless [`can_ask`]. For all others, use [`require_consent`].
 pub(crate) fn confirm(question: &str) -> Result<()> {
     write!(std::io::stderr(), "{question} [y/N] ").map_err(unreadable)?;
     match read_line().map(|answer| answer.trim().to_lowercase()).as_deref() {

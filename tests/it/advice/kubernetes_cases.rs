@@ -73,7 +73,7 @@ pub(super) const CHOICES: &[Case] = &[
     Case {
         name: "a changed object in a restore that prunes",
         accident: r#"edit other new; make "$(map extra)""#,
-        command: "restore -n $NS --prune",
+        command: "restore -n $NS --prune --yes",
         reasons: &[Conflict, DeletionPostponed],
         alternatives: 3,
         finally: &["value extra", "lacks configmap extra", "lacks configmap extra"],
@@ -215,7 +215,7 @@ pub(super) const DELETIONS: &[Case] = &[
         before: r#"make "$(secret stuck ', finalizers: [example.com/hold]')""#,
         accident: r#"k delete secret stuck --wait=false; edit other new; make "$(map newer)"; backup
             merge '{metadata: {finalizers: null}}' secret stuck; edit other damaged; make "$(map extra)""#,
-        command: "restore -n $NS --on-conflict overwrite --prune",
+        command: "restore -n $NS --on-conflict overwrite --prune --yes",
         reasons: &[WasTerminating],
         finally: &[
             "[ $(value other)$(value newer) = newold ]; k get secret stuck",
@@ -250,7 +250,7 @@ pub(super) const DELETIONS: &[Case] = &[
         finally: &[
             "",
             // The backup of a terminating namespace lacks objects, which must not be pruned.
-            r#"restore -n $NS,$NS-a --kind configmap --on-conflict skip --prune --backup $(jq -e .sequence during.json)
+            r#"restore -n $NS,$NS-a --kind configmap --on-conflict skip --prune --yes --backup $(jq -e .sequence during.json)
                [ $(NS=$NS-a value app) = old ]"#,
             "[ $(NS=$NS-b value app) = new ]",
         ],
@@ -285,7 +285,7 @@ pub(super) const DELETIONS: &[Case] = &[
             "",
             "",
             // The stuck object exists again, and still suspends pruning.
-            r#"NS=$NS-a; make "$(map newer)"; restore -n $NS --on-conflict skip --prune --backup $(jq -e .sequence stuck.json); value newer"#,
+            r#"NS=$NS-a; make "$(map newer)"; restore -n $NS --on-conflict skip --prune --yes --backup $(jq -e .sequence stuck.json); value newer"#,
         ],
         ..CASE
     },
@@ -308,7 +308,7 @@ pub(super) const DELETIONS: &[Case] = &[
         finally: &[
             "",
             "",
-            "restore -n $NS --prune --backup $(jq -e .sequence during.json); k get widgets.$NS.example app stuck",
+            "restore -n $NS --prune --yes --backup $(jq -e .sequence during.json); k get widgets.$NS.example app stuck",
         ],
         ..CASE
     },
@@ -517,7 +517,7 @@ pub(super) const DEPENDENTS: &[Case] = &[
         name: "a prune after a failure",
         before: r#"make "$(secret db)""#,
         accident: r#"k delete secret db; make "$(map extra)"; quota secrets "$(secret db)""#,
-        command: "restore -n $NS --kind secret,configmap --prune",
+        command: "restore -n $NS --kind secret,configmap --prune --yes",
         reasons: &[Denied, DeletionPostponed],
         meanwhile: "value extra",
         repair: r#"no_quota "$(secret db)""#,
@@ -581,7 +581,7 @@ pub(super) const UNDOS: &[Case] = &[
         name: "someone deletes an object that the restore failed to prune",
         before: r#"make "$(secret db)""#,
         accident: r#"k delete secret/db configmap/other; make "$(map intruder)"; quota secrets "$(secret db)"
-            restore -n $NS --kind secret,configmap --prune || k delete configmap intruder"#,
+            restore -n $NS --kind secret,configmap --prune --yes || k delete configmap intruder"#,
         command: "undo",
         reasons: &[Conflict, DeletionPostponed],
         mentions: &["it was deleted after the restore"],
@@ -603,7 +603,7 @@ pub(super) const UNDOS: &[Case] = &[
     },
     Case {
         name: "a pruned object cannot be put back",
-        accident: r#"k delete configmap other; make "$(secret db)"; restore -n $NS --prune; quota secrets "$(secret db)""#,
+        accident: r#"k delete configmap other; make "$(secret db)"; restore -n $NS --prune --yes; quota secrets "$(secret db)""#,
         command: "undo",
         reasons: &[Denied, DeletionPostponed],
         repair: r#"no_quota "$(secret db)""#,

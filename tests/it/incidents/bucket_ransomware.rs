@@ -55,7 +55,7 @@ async fn incident_ransomware_in_the_bucket() {
         ("CONFIG", text(&config).to_owned()),
         ("DATA_DIR", text(&data).to_owned()),
         ("ADDRESS", site.ports[0].address()),
-        ("FLAGS", "--no-wait".to_owned()),
+        ("FLAGS", "--no-wait --yes".to_owned()),
     ];
     set_variables(&mut site, &s3, &variables);
     let ids = |list: Value| -> Vec<Value> {
@@ -112,8 +112,14 @@ async fn incident_ransomware_in_the_bucket() {
     refuse(&format!("TIME=now; {recover}"), Code::NothingMatches, "`--bucket-at ").await;
     site.run(r#"printf '[snapshots]\nto = "%s/daily"\n' "$BUCKET_URL" > old.toml"#).await;
     refuse(&format!("{recover} --settings old.toml"), Code::InvalidArgument, "snapshots.to").await;
+    refuse(&format!("FLAGS=; {recover}"), Code::InvalidArgument, "--yes").await;
     assert!(s3.objects("new").is_empty());
-    refuse(recover_with_helm, Code::NothingMatches, "--set bucket.url=s3://vault/new").await;
+    refuse(
+        &format!("{recover_with_helm} --yes"),
+        Code::NothingMatches,
+        "--set bucket.url=s3://vault/new",
+    )
+    .await;
     // This is the state of an interrupted copy.
     let copied = s3.objects("new");
     s3.remove("new/copy/finished");

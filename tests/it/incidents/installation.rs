@@ -241,7 +241,8 @@ impl Installation {
 
     /// Runs the command that the finding after an outage recommends.
     pub(crate) async fn confirm_time(&self) {
-        self.run(&recommended(&self.remedy("clock-jumped").await, "fleet confirm-time")).await;
+        let command = recommended(&self.remedy("clock-jumped").await, "fleet confirm-time");
+        self.run(&format!("{command} --yes")).await;
     }
 
     /// Takes backups until the older ones are no longer among the newest, and waits until retention

@@ -117,7 +117,7 @@ async fn incident_intruder_objects_are_named_and_pruned() {
     // Nothing is pruned while a conflict is unresolved, or if an object cannot be restored.
     assert_eq!(shell.restore("-n shop --prune").await.error().0, "CONFLICT");
     shell.run(r#"kubectl patch configmap app -p '{"immutable": true}'"#).await;
-    let failed = shell.restore("-n shop --prune --on-conflict overwrite").await;
+    let failed = shell.restore("-n shop --prune --yes --on-conflict overwrite").await;
     assert_eq!(failed.error().0, "PARTIAL", "{}", failed.stdout);
     assert!(exists("rolebinding/backdoor").await, "{}", failed.stdout);
     shell.run("kubectl delete configmap app").await;
@@ -127,7 +127,11 @@ async fn incident_intruder_objects_are_named_and_pruned() {
     let listed = restored["extras"].as_array().unwrap();
     let binding = listed.iter().find(|it| it["path"].to_string().contains("backdoor")).unwrap();
     let advice = binding["reason"].as_str().unwrap().split_once("restore with ").unwrap().1;
-    let pruned = report(shell.restore(advice).await);
+    let parts = ["deleting 4 objects", "--yes"];
+    let refused = shell.restore(advice).await;
+    refused.assert_refused("no terminal", proto_types::Code::InvalidArgument, &parts);
+    assert!(exists("rolebinding/backdoor deploy/miner service/tunnel secret/loot").await);
+    let pruned = report(shell.restore(&format!("{advice} --yes")).await);
     assert_eq!(extras(&pruned), [ADDED, PROTECTED], "{pruned}");
     assert_eq!(pruned["changed"], true, "{pruned}");
     assert_eq!(pruned["report"]["deleted"].as_array().map(Vec::len), Some(4), "{pruned}");
@@ -148,8 +152,9 @@ async fn incident_intruder_objects_are_named_and_pruned() {
 
     // In a copy, the original's objects are neither named nor deleted.
     let copy = "-n shop --map-namespace shop=other --prune";
-    let copied = report(shell.restore(copy).await);
+    let copied = report(shell.restore(&format!("{copy} --yes")).await);
     assert_eq!(extras(&copied), ["elsewhere", ""], "{copied}");
+    // With nothing to delete, there is nothing to confirm.
     assert_eq!(report(shell.restore(copy).await)["changed"], false);
     assert!(exists("secret/loot").await);
 }
@@ -182,7 +187,7 @@ async fn incident_prune_respects_the_agent_and_later_changes() {
         resume.notify_one();
     };
     let (done, ()) =
-        tokio::join!(restore_by(&agent, &kubeconfig, &["-n", "default", "--prune"]), edit);
+        tokio::join!(restore_by(&agent, &kubeconfig, &["-n", "default", "--prune", "--yes"]), edit);
     assert_eq!(done.error().0, "PARTIAL", "{}", done.stdout);
     assert_eq!(extras(&done.json()), ["added edited", ""]);
     assert_eq!(done.json()["report"]["deleted"], json!(["core/ConfigMap/default/added"]));

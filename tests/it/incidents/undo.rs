@@ -64,7 +64,7 @@ async fn incident_wrong_restore_is_undone() {
     site.run(FRIDAY).await;
     let friday = site.run(CONTENTS).await;
 
-    let rollback = format!("{restore} -n shop,archive --on-conflict recreate --prune");
+    let rollback = format!("{restore} -n shop,archive --on-conflict recreate --prune --yes");
     let undo = recommended(&site.run(&rollback).await, "undo");
     let monday = site.run(CONTENTS).await;
     assert!(monday.contains("web:monday") && !monday.contains("new-team"), "{monday}");

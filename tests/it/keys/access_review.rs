@@ -64,7 +64,7 @@ async fn snapshot_restore_blocks_grants_until_access_is_reviewed() {
     let restored = carol.json("finding clear --kind restored --subject 1").await;
     assert!(restored["cleared"]["remedy"].to_string().contains("access list"), "{restored}");
     assert_needs_review(&carol, "finding clear --kind access-unreviewed").await;
-    let unauthorized = alice.run("access list --confirm").await;
+    let unauthorized = alice.run("access list --confirm --yes").await;
     unauthorized.assert_refused("an operator", Code::PermissionDenied, &["admin"]);
     assert_needs_review(&carol, "access sync --yes").await;
     assert_needs_review(&alice, "access sync").await;
@@ -80,7 +80,10 @@ async fn snapshot_restore_blocks_grants_until_access_is_reviewed() {
     assert_eq!(revoked["revoked"], json!({"alice": ["harbour"]}));
     root.run("access sync --yes").await.assert_refused("after revoking", Code::Rollback, &[]);
 
-    let reviewed = carol.json("access list --confirm").await;
+    let unconfirmed = carol.run("access list --confirm").await;
+    unconfirmed.assert_refused("no terminal", Code::InvalidArgument, &["--yes"]);
+    assert_needs_review(&alice, "access sync").await;
+    let reviewed = carol.json("access list --confirm --yes").await;
     assert_eq!(reviewed["review"]["clusters"], json!(["harbour", "quay"]));
     assert!(reviewed["review"]["users"].is_array(), "{reviewed}");
     let audit = carol.json("audit list --act clear-finding").await.to_string();
@@ -158,6 +161,6 @@ async fn disk_rollback_requires_a_review_of_access() {
     // Repeating the only lost change recreates its entry, so the agent needs no reset.
     root.json("access revoke alice").await;
     assert!(!has_finding(&root, "access-log-rejected").await);
-    root.json("access list --confirm").await;
+    root.json("access list --confirm --yes").await;
     root.json("access sync").await;
 }

@@ -307,7 +307,9 @@ async fn only_first_grant_after_an_upgrade_warns() {
     );
     let warnings = async |command: &str| admin.json(command).await["warnings"].to_string();
     assert_eq!(warnings("access grant root --cluster quay").await, "null");
-    let first = warnings("access grant root --cluster harbour").await;
+    let unconfirmed = admin.run("access grant root --cluster harbour").await;
+    unconfirmed.assert_refused("no terminal", Code::InvalidArgument, &["--yes"]);
+    let first = warnings("access grant root --cluster harbour --yes").await;
     assert!(first.contains("harbour") && first.contains("0.2.0"), "{first}");
     assert_eq!(warnings(&alice.grant("-l env=prod")).await, "null");
     admin.json("cluster label lab env=prod").await;

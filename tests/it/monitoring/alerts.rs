@@ -261,7 +261,7 @@ async fn alerts_and_panels_reflect_live_fleet() {
     NODES.into_iter().for_each(|node| fleet.node_mut(node).set_clock_behind(0));
     fleet.start_and_wait().await;
     until("an admin says that the clocks are right", async || {
-        let confirmed = fleet.admin_cli().run(&["fleet", "confirm-time"]).await;
+        let confirmed = fleet.admin_cli().run(&["fleet", "confirm-time", "--yes"]).await;
         (confirmed.exit == 0 && confirmed.json()["was_frozen"] == true).then_some(())
     })
     .await;

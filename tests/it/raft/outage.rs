@@ -71,7 +71,10 @@ async fn invariant_t1_backups_after_outages_have_their_true_time() {
     }
     for is_confirmed in [false, true] {
         if is_confirmed {
-            assert_eq!(agent.cli.json(&["fleet", "confirm-time"]).await["was_frozen"], true);
+            assert_eq!(
+                agent.cli.json(&["fleet", "confirm-time", "--yes"]).await["was_frozen"],
+                true
+            );
         }
         assert_eq!(commit_hours(&agent).await, [0, 6, 78, 80, 150]);
         assert_eq!(content_at(&agent, 150, "147h ago").await, "friday");
@@ -103,9 +106,13 @@ async fn invariant_t1_wrongly_confirmed_time_keeps_the_rpo() {
     agent.cli.json(&["backup", "hold", "harbour@1", "--until", "7d"]).await;
     restart(&mut fleet, &mut agent, 480).await;
     fleet.status_when("time is frozen", |s| s.time_frozen_since_ms > 0).await;
-    let confirmed = agent.cli.json(&["fleet", "confirm-time"]).await;
+    let refused = agent.cli.run(&["fleet", "confirm-time"]).await;
+    refused.assert_refused("no terminal", proto_types::Code::InvalidArgument, &["--yes"]);
+    let confirmed = agent.cli.json(&["fleet", "confirm-time", "--yes"]).await;
     let warning = confirmed["warnings"][0].as_str().unwrap_or_default();
     assert!(warning.contains("1 hold "), "{confirmed}");
+    // Now there is nothing to ask.
+    assert_eq!(agent.cli.json(&["fleet", "confirm-time"]).await["was_frozen"], false);
     back_up(&agent, "future").await;
 
     // The agent stops, and three days later the clocks are correct.
@@ -115,7 +122,7 @@ async fn invariant_t1_wrongly_confirmed_time_keeps_the_rpo() {
         has_active_finding(s, "clock-behind", 0) && has_active_finding(s, "rpo-missed", 0)
     };
     assert_eq!(ages(&fleet.status_when("both are reported", is_reported).await), (false, 72, 72));
-    agent.cli.json(&["fleet", "confirm-time"]).await;
+    agent.cli.json(&["fleet", "confirm-time", "--yes"]).await;
     let status =
         fleet.status_when("it is corrected", |s| !has_active_finding(s, "clock-behind", 0)).await;
     assert!(status.log_time_ms.abs_diff(status.clock_ms) < 60_000, "{status:?}");
@@ -137,7 +144,7 @@ async fn invariant_t1_running_fleet_corrects_a_wrongly_confirmed_time() {
         for node in tests::fleet::NODES {
             fleet.node_mut(node).set_clock_offset((hours * HOUR_MS).cast_signed());
         }
-        assert_eq!(agent.cli.json(&["fleet", "confirm-time"]).await["was_frozen"], true);
+        assert_eq!(agent.cli.json(&["fleet", "confirm-time", "--yes"]).await["was_frozen"], true);
         back_up(&agent, content).await;
     }
     assert_eq!(commit_hours(&agent).await, [0, 0, 0]);

@@ -209,13 +209,13 @@ async fn recover_with_two_survivors_names_the_better_one() {
     for id in [3, 4, 5] {
         fleet.node_mut(id).kill();
     }
-    // Node 2 is still running and has a longer log. The command reports this and asks for the
-    // node's name as confirmation, which the test does not give.
+    // Node 2 is still running and has a longer log. The command reports this, and stops because
+    // nobody confirms the recovery.
     let config = fleet.node(1).config();
     let mut command = std::process::Command::new(tests::host::binary::strongroom());
     command.args(["coordinator", "recover", "--force-single", "--config", text(&config)]);
     let done = Cli::finish(command).await;
     assert_ne!(done.exit, 0);
     assert!(done.stderr.contains("newer"), "{}", done.stderr);
-    assert!(done.stderr.contains("error[CONFLICT]"), "{}", done.stderr);
+    assert!(done.stderr.contains("add --yes-i-lost-the-others coordinator-1"), "{}", done.stderr);
 }

@@ -121,7 +121,7 @@ async fn operations_fleet_is_restored_from_the_bucket_alone() {
     let mut variables = vec![
         ("STRONGROOM_USER_DIR", text(&user_dir)),
         ("BUCKET_URL", url.as_str()),
-        ("FLAGS", "--old-fleet-is-off"),
+        ("FLAGS", "--old-fleet-is-off --yes"),
         ("SHARE_1", text(&one)),
         ("SHARE_2", text(&two)),
         ("SHARE_3", text(&three)),

@@ -135,10 +135,7 @@ pub(super) fn explain_missing_key(error: Error, arguments: &RestoreArgs) -> Erro
 /// Returns whether a person at a terminal can answer a question.
 fn can_ask(context: &Context) -> bool {
     let screen = &context.screen;
-    screen.captured().is_none()
-        && !screen.is_json()
-        && prompt::is_interactive()
-        && std::io::stderr().is_terminal()
+    prompt::can_ask(screen) && !screen.is_json() && std::io::stderr().is_terminal()
 }
 
 /// Asks which of several deletions to undo, and returns the backup from before it.

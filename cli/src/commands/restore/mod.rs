@@ -338,8 +338,7 @@ impl RestoreObserver for RestorePrinter<'_> {
 
     fn confirm(&self, plan: &RestorePlan<'_>) -> Result<()> {
         let (screen, kubernetes) = (&self.context.screen, &self.arguments.kubernetes);
-        let can_ask = screen.captured().is_none() && prompt::is_interactive();
-        let extras = plan.parts().filter(|_| kubernetes.prune && !kubernetes.yes && can_ask);
+        let extras = plan.parts().filter(|_| kubernetes.prune && !kubernetes.yes);
         let deletions = extras.flat_map(|part| part.extras()).filter(|it| it.is_deleted).count();
         if deletions == 0 {
             return Ok(());
@@ -347,10 +346,9 @@ impl RestoreObserver for RestorePrinter<'_> {
         // JSON output comes only at the end, so the question includes the plan.
         let parts = plan.validated_parts().filter(|_| screen.is_json());
         let plan: String = parts.map(|(part, checked)| plan_lines(part, checked, false)).collect();
-        prompt::confirm(&format!(
-            "{plan}Restore, and delete {}?",
-            count(deletions as u64, "object")
-        ))
+        let objects = count(deletions as u64, "object");
+        let question = format!("{plan}Restore, and delete {objects}?");
+        prompt::require_consent(screen, kubernetes.yes, &format!("deleting {objects}"), &question)
     }
 
     fn credential_args(&self) -> Vec<String> {
@@ -437,7 +435,7 @@ impl RestoreObserver for RestorePrinter<'_> {
         backup: &OpenedBackup,
         is_required: bool,
     ) -> Result<Option<KeyFingerprint>> {
-        let can_ask = self.context.screen.captured().is_none() && prompt::is_interactive();
+        let can_ask = prompt::can_ask(&self.context.screen);
         if self.arguments.fingerprint.is_some() || !is_required || !can_ask {
             return Ok(self.arguments.fingerprint);
         }

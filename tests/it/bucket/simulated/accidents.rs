@@ -187,7 +187,7 @@ impl AccidentRun {
         let host = &mut self.it.fleet.hosts[0];
         let command = format!(
             "fleet recover --from {} --dir {} --listen {} --recovery-key {key} --settings {settings} \
-             --old-fleet-is-off --partial",
+             --old-fleet-is-off --partial --yes",
             self.it.url,
             host.directory().display(),
             host.address()
@@ -222,7 +222,7 @@ impl AccidentRun {
         }
         self.damaged.retain(|name| is_bundle(name));
         self.it.json("finding clear --kind restored").await;
-        self.it.json("access list --confirm").await;
+        self.it.json("access list --confirm --yes").await;
     }
 
     /// Ends the accident. Every backup must then be intact, and the cluster protected.

@@ -262,8 +262,8 @@ impl History<'_> {
             self.choose(&["overwrite", "overwrite", "recreate", "skip"]),
             self.choose(&[
                 "",
-                &format!("{namespace} --prune"),
-                &format!("--prune {namespace}"),
+                &format!("{namespace} --prune --yes"),
+                &format!("--prune --yes {namespace}"),
                 &namespace
             ]),
             self.choose(&["", "--allow-data-loss", "--allow-data-loss"]),

@@ -251,7 +251,7 @@ async fn printed_commands_finish_a_recovery_in_any_order() {
             assert!(!done.contains(&command), "the same advice appears twice: {done:?} {report}");
             assert!(it.is_unfinished().await, "{command}");
             done.push(command.clone());
-            if command.ends_with("access sync") {
+            if command.ends_with("access sync") || command.ends_with("--confirm") {
                 command += " --yes";
             } else if command.contains("approve-lineage") {
                 command += &format!(" --fingerprint {}", it.signing_key().await);
@@ -300,7 +300,7 @@ async fn finish_repeats_an_undone_key_rotation() {
         }
         dialog.answer("have this access?", "n").await;
         assert_eq!(dialog.agree().await.exit, 6);
-        it.admin.json(&["access", "list", "--confirm"]).await;
+        it.admin.json(&["access", "list", "--confirm", "--yes"]).await;
         let shares = it.shares().replace("/keys/", "/newer/");
         let shown = it.finish(&shares).agree().await.success().stdout;
         assert!(shown.contains("decrypted  harbour@"), "{shown}");
@@ -423,7 +423,7 @@ async fn finish_needs_a_key_and_trusts_no_single_agent() {
     it.recover_all().await;
     it.reconnect_agent().await;
     it.back_up("second").await;
-    it.admin.json(&words("access list --confirm")).await;
+    it.admin.json(&words("access list --confirm --yes")).await;
     it.admin.json(&words("finding clear --kind restored")).await;
     assert!(!it.is_unfinished().await);
     assert_eq!(it.finish_in_script("").await["finished"], false);

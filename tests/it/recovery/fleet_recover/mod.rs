@@ -165,6 +165,10 @@ impl BucketFleet {
     }
 
     fn command_in(&self, directory: &Path, cli: &Cli, flags: &str) -> Command {
+        self.unconfirmed_command(directory, cli, &format!("--yes {flags}"))
+    }
+
+    fn unconfirmed_command(&self, directory: &Path, cli: &Cli, flags: &str) -> Command {
         cli.command(&words(&format!(
             "fleet recover --from file://{} --dir {} --listen {} {} {flags}",
             text(&self.bucket),
@@ -262,6 +266,10 @@ async fn revocation_names_the_users_that_a_leaver_enrolled_before_a_recovery() {
     }
     it.until_audit_is_saved(it.export_audit("audit").await.1).await;
     it.lose_coordinators();
+    let (directory, objects) = (it.fleet.hosts[0].directory(), files(&it.bucket));
+    let refused = Cli::finish(it.unconfirmed_command(directory, &it.admin, OFF)).await;
+    refused.assert_refused("no terminal", Code::InvalidArgument, &["--yes"]);
+    assert!(!directory.exists() && files(&it.bucket) == objects);
     it.recover(OFF).await.success();
     let report = it.admin.json(&["user", "revoke", "leaver"]).await;
     let users = report["enrolled_users"].as_array().unwrap();
@@ -339,7 +347,7 @@ async fn running_fleet_and_other_recovery_are_not_fenced() {
     let mut it = BucketFleet::start(1).await;
     let (admin, other) = (it.admin.clone(), it.fleet.directory().join("rehearsal"));
     let refused = Cli::finish(it.command_in(&other, &admin, OFF)).await;
-    refused.assert_refused("a running fleet", Code::Conflict, &["all-lost.md"]);
+    refused.assert_refused("a running fleet", Code::Conflict, &["node remove"]);
     let claims = it.bucket.join("generations");
     assert!(!other.exists() && files(&claims).is_empty());
     it.back_up("still running").await;
@@ -347,7 +355,7 @@ async fn running_fleet_and_other_recovery_are_not_fenced() {
     it.lose_coordinators();
     std::fs::create_dir_all(&claims).unwrap();
     std::fs::write(claims.join("1"), "another recovery").unwrap();
-    it.assert_refused(&admin, "--yes", Code::Conflict, &[OFF]).await;
+    it.assert_refused(&admin, "", Code::Conflict, &[OFF]).await;
 
     // Interrupt the command while it waits for the coordinator to start.
     let directory = it.fleet.hosts[0].directory().to_owned();
@@ -370,7 +378,7 @@ async fn damaged_catalog_and_unknown_root_need_consent() {
     it.lose_coordinators();
     it.assert_refused(&viewer, OFF, Code::AlreadyExists, &["--user-dir"]).await;
     let stranger = Cli::with_user_dir(&it.fleet.directory().join("laptop"));
-    it.assert_refused(&stranger, "--yes", Code::Unauthenticated, &["--ca-fingerprint"]).await;
+    it.assert_refused(&stranger, "", Code::Unauthenticated, &["--ca-fingerprint"]).await;
     let wrong = format!("--ca-fingerprint {}", "0".repeat(64));
     it.assert_refused(&stranger, &wrong, Code::Unauthenticated, &[]).await;
 
@@ -433,7 +441,7 @@ async fn advice_leads_a_recovery_past_a_claim_and_a_damaged_catalog() {
     let records = Vec::from_iter(records.map(|path| (path.clone(), std::fs::read(path).unwrap())));
     records.iter().for_each(|(path, _)| std::fs::remove_file(path).unwrap());
 
-    let first = Printed::of(&it.recover("--yes").await);
+    let first = Printed::of(&it.recover("").await);
     first.assert_reasons(&REASONS[..1]);
     let mut world = LostRecords(it, records);
     assert!(!world.inventory().await.is_empty());
@@ -771,7 +779,7 @@ async fn outage_names_the_bucket_and_recovery_accepts_corrections() {
 
     let host = &it.fleet.hosts[0];
     let line = format!(
-        "fleet recover --from {} --dir {} --listen {} {shares} {OFF}",
+        "fleet recover --from {} --dir {} --listen {} {shares} {OFF} --yes",
         s3.url("fleet"),
         text(host.directory()),
         host.address()

@@ -13,6 +13,7 @@ use client::{Error, Result};
 use proto_types::Code;
 
 use crate::context::Context;
+use crate::terminal::prompt::must_ask;
 
 /// Arguments of `coordinator recover`.
 #[derive(Debug, Args)]
@@ -59,6 +60,9 @@ pub(super) async fn recover(arguments: &RecoverArgs, context: &Context) -> Resul
 const ANSWER_BYTES_MAX: u64 = 1024;
 
 async fn prompt_for_name(name: &str, context: &Context) -> Result<String> {
+    must_ask(&context.screen, false, "the recovery").map_err(|error| {
+        error.with_remedy(format!("to confirm it, add --yes-i-lost-the-others {}", plain(name)))
+    })?;
     context
         .screen
         .note(&format!("To continue, type the name of this coordinator ({}):", plain(name)));

@@ -18,9 +18,10 @@ pub(crate) async fn run(yes: bool, context: &Context) -> Result<()> {
     let preview = client.preview_time().await?;
     if let Some(warning) = preview.as_ref().and_then(|it| warning(it, context.log_now(), zone)) {
         context.screen.warn(&warning);
-        if !yes && !context.screen.is_json() && prompt::is_interactive() {
-            prompt::confirm("Is this time correct?")?;
-        }
+        // JSON output comes only at the end, so the question includes the warning.
+        let effect = if context.screen.is_json() { format!("{warning}.\n") } else { String::new() };
+        let question = format!("{effect}Is this time correct?");
+        prompt::require_consent(&context.screen, yes, "moving log time", &question)?;
     }
     let view = client.confirm_time().await?;
     let now = LogTime::from_millis(view.log_time_ms);

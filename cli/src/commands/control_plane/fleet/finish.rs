@@ -96,7 +96,7 @@ struct Finisher<'a> {
 
 pub(super) async fn run(options: FinishOptions, context: &Context) -> Result<()> {
     let (client, can_ask) =
-        (context.connect()?, access::can_ask(context) && !context.screen.is_json());
+        (context.connect()?, prompt::can_ask(&context.screen) && !context.screen.is_json());
     context.set_interrupt_message(REPEAT)?;
     let mut it = Finisher {
         options,

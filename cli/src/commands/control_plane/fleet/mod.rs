@@ -83,7 +83,7 @@ pub enum FleetCommand {
   # Accept the current time after you have checked the clocks
   strongroom fleet confirm-time")]
     ConfirmTime {
-        /// Do not ask for confirmation in a terminal
+        /// Do not ask before log time moves
         #[arg(long, short)]
         yes: bool,
     },

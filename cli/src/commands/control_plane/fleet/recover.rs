@@ -31,6 +31,7 @@ use crate::terminal::prompt;
 
 const MACHINE_FLAGS: [&str; 6] =
     ["dir", "listen", "advertise", "metrics_listen", "data_dir", "settings"];
+const ACTION: &str = "the recovery";
 const KUBERNETES: &str = "Recover into a Helm release";
 const FINISH: &str = "Finish a recovery";
 const AGENT_TIMEOUT_MS: u64 = 5 * 60 * 1000;
@@ -226,6 +227,8 @@ async fn recover_coordinators(
     let into = arguments.into.as_deref();
     let copy = async |options: &RecoveryOptions| {
         let (Some(from), Some(at), Some(into)) = (from, time, into) else { return Ok(()) };
+        // The question comes after the copy, which must not start if nobody can answer it.
+        prompt::must_ask(&context.screen, arguments.yes, ACTION)?;
         let copied = copy_bucket_at(from, at, into, options, session);
         copied.or_else(async |error| Err(advise(error, from, time, &context.env).await)).await
     };
@@ -341,7 +344,7 @@ impl RecoveryPrompt for TerminalPrompt<'_> {
         );
         let check = "it with `openssl x509 -noout -fingerprint -sha256 -in ca.pem` for the ca.pem \
                      of any agent or user";
-        if self.yes || !prompt::is_interactive() {
+        if self.yes || !prompt::can_ask(&self.context.screen) {
             return Err(Error::new(Code::Unauthenticated, problem).with_remedy(format!(
                 "pass the --user-dir of an admin's login; or compare {check}, and pass it with \
                  --ca-fingerprint"
@@ -356,7 +359,7 @@ impl RecoveryPrompt for TerminalPrompt<'_> {
  choose an earlier state, someone has rolled the bucket back. Undo those changes, and review them later?",
             plain(problem)
         );
-        prompt::is_interactive()
+        prompt::can_ask(&self.context.screen)
             && !self.context.screen.is_json()
             && prompt::confirm(&question).is_ok()
     }
@@ -381,9 +384,10 @@ impl RecoveryPrompt for TerminalPrompt<'_> {
         lines.extend(plan.agent.iter().map(|(cluster, into)| {
             format!("agent     the keys of {cluster} are written to Kubernetes cluster {into}")
         }));
-        if self.yes || !prompt::is_interactive() {
+        let must_ask = prompt::must_ask(&self.context.screen, self.yes, ACTION);
+        if !matches!(must_ask, Ok(true)) {
             lines.iter().for_each(|line| self.context.screen.note(line));
-            return Ok(());
+            return must_ask.map(drop);
         }
         let summary: Vec<String> = lines.iter().map(|line| plain(line)).collect();
         let effect = if self.is_copy { "must stay off" } else { "will refuse all backups" };

@@ -9,7 +9,7 @@ use client::{Client, Result};
 use proto_types::Code;
 use serde::Serialize;
 
-use super::{ChangeArgs, Confirmed, can_ask, confirm_plan, read_keys, render};
+use super::{ChangeArgs, Confirmed, confirm_plan, read_keys, render};
 use crate::context::Context;
 use crate::terminal::prompt;
 
@@ -109,7 +109,7 @@ pub(crate) async fn offer_sync(client: &Client, cluster: &str, context: &Context
         // The agent has not connected yet.
         client.apply_access_plan(plan, &keys, None).await
     };
-    if can_ask(context) && client.is_signer().await.unwrap_or(false) {
+    if prompt::can_ask(&context.screen) && client.is_signer().await.unwrap_or(false) {
         match Box::pin(sync()).await {
             Ok(view) if !view.granted.is_empty() => {
                 return context

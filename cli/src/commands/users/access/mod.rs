@@ -325,11 +325,6 @@ fn confirm_key(key: &mut UserKey, fingerprint: Option<&str>) -> Result<()> {
     key.require_confirmed()
 }
 
-/// Returns whether a person can answer a prompt. A program that captures the output cannot.
-pub(crate) fn can_ask(context: &Context) -> bool {
-    context.screen.captured().is_none() && prompt::is_interactive()
-}
-
 const GRANT_SCOPE: &str = "a grant reveals everything in a cluster's backups, including every Secret \
      in every namespace, whatever the user's role or Kubernetes permissions";
 
@@ -341,8 +336,8 @@ pub(crate) enum Confirmed {
     Everything,
 }
 
-/// Has the signer confirm the clusters, because the coordinators control the labels. A lockout of
-/// older versions needs confirmation only on a terminal, and is a warning otherwise.
+/// Has the signer confirm the clusters, because the coordinators control the labels, and any
+/// lockout of older versions.
 pub(crate) fn confirm_plan(
     plan: &AccessPlan,
     confirmed: Confirmed,
@@ -355,20 +350,19 @@ pub(crate) fn confirm_plan(
     let mut lines: Vec<String> = plan.grants.iter().filter_map(describe).collect();
     let needs_answer = confirmed == Confirmed::Nothing && !lines.is_empty();
     let lockout = plan.lockout_warning();
-    if confirmed != Confirmed::Everything && (needs_answer || lockout.is_some()) && can_ask(context)
-    {
-        lines.extend(needs_answer.then(|| GRANT_SCOPE.to_owned()));
-        lines.extend(lockout.map(|warning| format!("warning: {warning}")));
-        return prompt::confirm(&format!("{}\nSign this?", lines.join("\n")));
+    let yes = confirmed == Confirmed::Everything || !needs_answer && lockout.is_none();
+    let action = match lines.is_empty() {
+        true => "converting the keys".to_owned(),
+        false => format!("the grant ({})", lines.join("; ")),
+    };
+    let must_ask = prompt::must_ask(&context.screen, yes, &action);
+    if !matches!(must_ask, Ok(true)) {
+        lockout.into_iter().for_each(|warning| context.screen.warn(warning));
+        return must_ask.map(drop);
     }
-    if let Some(warning) = lockout {
-        context.screen.warn(warning);
-    }
-    if needs_answer {
-        let message = format!("the clusters are not confirmed; {}", lines.join("; "));
-        return Err(Error::usage(message).with_remedy("check the list, and pass --yes"));
-    }
-    Ok(())
+    lines.extend(needs_answer.then(|| GRANT_SCOPE.to_owned()));
+    lines.extend(lockout.map(|warning| format!("warning: {warning}")));
+    prompt::confirm(&format!("{}\nSign this?", lines.join("\n")))
 }
 
 pub(crate) async fn run(command: AccessCommand, context: &Context) -> Result<()> {
@@ -455,9 +449,8 @@ async fn list(arguments: &ListArgs, client: &Client, context: &Context) -> Resul
         (false, _) => {}
         (true, None) => context.screen.note("no review is due"),
         (true, Some(_)) => {
-            if !*yes && can_ask(context) {
-                prompt::confirm("Should all of these users and clusters have this access?")?;
-            }
+            let question = "Should all of these users and clusters have this access?";
+            prompt::require_consent(&context.screen, *yes, "the review", question)?;
             client.confirm_access_review().await?;
             context.screen.note("recorded your review in the audit log; new grants are allowed");
         }
