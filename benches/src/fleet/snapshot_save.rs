@@ -184,7 +184,7 @@ fn save(fleet: &BenchFleet, out: &Path) -> Result<CommandResult> {
 /// Runs `snapshot save`.
 pub(super) fn save_to(fleet: &BenchFleet, out: &Path) -> Result<CommandResult> {
     let mut command = fleet.user();
-    command.args(["--output", "json", "snapshot", "save"]).arg(out);
+    command.args(["--output", "json", "snapshot", "save", "--no-bundles"]).arg(out);
     process::run(&mut command)
 }
 

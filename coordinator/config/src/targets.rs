@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use coordinator_core::{BundleLocation, State};
 use proto::ApiError;
 use proto::input_file::InputLimit;
 use proto::schedule::Schedule;
@@ -117,7 +118,7 @@ pub(super) struct SnapshotsFile {
     allow_http: bool,
     ca: Option<PathBuf>,
     credentials: Option<PathBuf>,
-    include_bundles: bool,
+    include_bundles: Option<bool>,
     keep_last: u32,
     keep_days: u32,
     stale_after_hours: u64,
@@ -134,7 +135,7 @@ impl Default for SnapshotsFile {
             allow_http: false,
             ca: None,
             credentials: None,
-            include_bundles: false,
+            include_bundles: None,
             keep_last: 7,
             keep_days: 0,
             stale_after_hours: 48,
@@ -156,8 +157,8 @@ pub struct SnapshotsConfig {
     pub to: BucketConfig,
     /// The URL of the fleet's bucket, if the destination is a directory of it.
     bucket_url: Option<String>,
-    /// Whether a snapshot includes all bundles.
-    pub include_bundles: bool,
+    /// Whether a snapshot includes all bundles, if the section says so.
+    include_bundles: Option<bool>,
     /// Number of good snapshots to keep regardless of age. At least 1.
     pub keep_last: u32,
     /// Snapshots from this many recent days are also kept. 0 disables this rule.
@@ -167,6 +168,16 @@ pub struct SnapshotsConfig {
 }
 
 impl SnapshotsConfig {
+    /// Returns whether a snapshot of `state` includes all bundles. By default it does, unless they are
+    /// in the bucket and stay there.
+    pub fn includes_bundles(&self, state: &State) -> bool {
+        let location = state.location();
+        self.include_bundles.unwrap_or_else(|| {
+            location.to != BundleLocation::Bucket
+                || !location.settled && state.not_in_bucket().next().is_some()
+        })
+    }
+
     /// Returns whether the destination is a directory of the fleet's own bucket.
     pub const fn is_in_bucket(&self) -> bool {
         self.bucket_url.is_some()

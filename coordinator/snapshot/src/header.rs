@@ -20,6 +20,7 @@ pub struct SnapshotHeader {
     pub fleet_name: String,
     pub index: u64,
     pub log_time_ms: u64,
+    pub includes_bundles: bool,
 }
 
 impl SnapshotHeader {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::io::{self, BufReader, Read};
 use std::thread::JoinHandle;
 
-use coordinator_core::{AuditHead, State, codec};
+use coordinator_core::{AuditHead, BundleLocation, State, codec};
 use proto_types::{BundleId, Level, Sha256};
 use serde::{Deserialize, Serialize};
 
@@ -49,6 +49,8 @@ pub struct SnapshotFileSummary {
     /// Number of bundles that backups need but that no coordinator had. Those backups cannot be
     /// restored unless the bundles are found elsewhere.
     pub absent_bundles: u64,
+    /// Number of bundles that the coordinators had, but that neither the file nor a bucket keeps.
+    pub omitted_bundles: u64,
     /// Summary of the verified audit log.
     pub audit: SnapshotAuditSummary,
     /// Size of the audit log's closed segments in bytes. The rest of the log is in the state.
@@ -375,10 +377,12 @@ impl SnapshotFileVerifier {
         if state.fleet().map(|fleet| fleet.id) != Some(meta.fleet) {
             return Err(damaged(STATE, "belongs to a different fleet than meta.json specifies"));
         }
-        let (mut absent_bundles, mut missing) = (0, 0);
+        let (mut absent_bundles, mut omitted_bundles, mut missing) = (0, 0, 0);
         for (_, row) in state.bundles().filter(|(id, _)| !self.bundles.contains(id)) {
             if row.has_no_copy() {
                 absent_bundles += 1;
+            } else if row.object.is_none() || state.location().to != BundleLocation::Bucket {
+                omitted_bundles += 1;
             }
             // Before version 4, no bundle could be omitted.
             if !row.has_no_copy() || meta.version <= VERSION_WITH_ALL_BUNDLES {
@@ -397,6 +401,7 @@ impl SnapshotFileVerifier {
             bundles: self.bundles.len() as u64,
             bundle_bytes: self.bundle_bytes,
             absent_bundles,
+            omitted_bundles,
             meta,
             seal,
             state_bytes,

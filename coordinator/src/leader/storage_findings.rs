@@ -60,7 +60,8 @@ fn lacks_outside_copy(config: &Config, state: &State, cluster: &Cluster) -> bool
         && (location.settled
             || state.not_in_bucket().all(|(_, row)| row.facts.cluster != cluster.id));
     let snapshots = config.scheduled_snapshots(state);
-    let is_in_snapshot = snapshots.is_some_and(|it| it.include_bundles && !is_service(&it.to))
+    let is_in_snapshot = snapshots
+        .is_some_and(|it| it.includes_bundles(state) && !is_service(&it.to))
         && state.last_good_snapshot().is_some_and(|row| row.ended >= oldest.committed);
     !is_in_bucket && !is_in_snapshot
 }
@@ -141,6 +142,27 @@ mod tests {
             let config = config(true, &format!("{BUCKET}endpoint = 'https://{host}'"));
             assert_eq!(raised(&config, &state) == [INSIDE], is_inside, "{host}");
         }
+    }
+
+    #[test]
+    fn default_snapshots_include_bundles_until_the_bucket_has_all() {
+        let mut state = coordinator_snapshot::inspect(FLEET).unwrap().state;
+        let includes = |state: &State| {
+            ["", "include_bundles = true", "include_bundles = false"].map(|line| {
+                let config = config(false, &format!("{BUCKET}[snapshots]\n{line}"));
+                config.scheduled_snapshots(state).unwrap().includes_bundles(state)
+            })
+        };
+        assert_eq!(includes(&state), [true, true, false]);
+        let (now, begin) =
+            (state.log_time(), SetBundleLocation::Begin { to: BundleLocation::Bucket });
+        run_at(&mut state, now, Command::SetBundleLocation(begin));
+        assert_eq!(includes(&state), [true, true, false], "nothing is copied yet");
+        let (began, present) =
+            (state.location().began, state.bundles().map(|(id, _)| *id).collect());
+        let record = RecordObjects { began, present, absent: vec![], gone: vec![] };
+        run_at(&mut state, now, Command::RecordObjects(record));
+        assert_eq!(includes(&state), [false, true, false]);
     }
 
     #[test]

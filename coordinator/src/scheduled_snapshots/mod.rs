@@ -89,8 +89,8 @@ pub(crate) async fn run(shared: &ServiceContext) {
     }
 }
 
-/// Saves an extra snapshot if the last good one is gone, or a recovery key rotation has started or
-/// finished since. A failed one is retried by the schedule.
+/// Saves an extra snapshot if the last good one is gone or lacks the bundles, or a recovery key rotation
+/// has started or finished since. A failed one is retried by the schedule.
 async fn replace_lost(
     shared: &ServiceContext,
     watch: &mut LastSnapshotMonitor,
@@ -107,7 +107,8 @@ async fn replace_lost(
         (has_started && !state.time_is_frozen()) || state.snapshot_needs_key(former, true)
     });
     if state.last_snapshot().is_some_and(SnapshotRow::is_good)
-        && (is_outdated || watch.is_lost(shared, config, good).await)
+        && (is_outdated
+            || watch.is_lost(shared, config, good, config.includes_bundles(&state)).await)
     {
         // Only a later due time is recorded, and log time may be standing still.
         save(shared, config, now.max(good.due.plus_millis(1))).await?;
@@ -308,13 +309,14 @@ async fn save_to_target(
     // Reopen the target each time, because credentials rotate and a missing target may have
     // appeared.
     let target = ScheduledSnapshotTarget::open(config)?;
-    let bytes_max = {
+    let (include_bundles, bytes_max) = {
         let state = shared.raft.local().state;
-        let bundles = state.bundles().take_while(|_| config.include_bundles);
-        plan::bytes_max(bundles.map(|(_, row)| row.facts.bytes))
+        let include_bundles = config.includes_bundles(&state);
+        let bundles = state.bundles().take_while(|_| include_bundles);
+        (include_bundles, plan::bytes_max(bundles.map(|(_, row)| row.facts.bytes)))
     };
     target.require_fitting(bytes_max)?;
-    let mut stream = shared.save_scheduled_snapshot(config.include_bundles);
+    let mut stream = shared.save_scheduled_snapshot(include_bundles);
     let (sender, mut receiver) = mpsc::channel(PARTS_IN_FLIGHT);
     let writing = {
         let env = shared.env.clone();

@@ -22,13 +22,14 @@ pub(super) struct LastSnapshotMonitor {
 }
 
 impl LastSnapshotMonitor {
-    /// Returns whether the last good snapshot is missing or truncated. Returns `false` if the check
-    /// itself fails.
+    /// Returns whether the last good snapshot is missing, is truncated, or lacks the bundles that it
+    /// needs. Returns `false` if the check itself fails.
     pub(super) async fn is_lost(
         &mut self,
         shared: &ServiceContext,
         config: &SnapshotsConfig,
         good: &SnapshotRow,
+        needs_bundles: bool,
     ) -> bool {
         let now_ms = shared.env.clock.elapsed_millis();
         let age_ms = shared.env.clock.now().millis_since(good.ended);
@@ -40,11 +41,14 @@ impl LastSnapshotMonitor {
         self.looked_ms = Some(now_ms);
         let Ok(target) = ScheduledSnapshotTarget::open(config).map(Arc::new) else { return false };
         let (name, is_shared) = (good.name.clone(), target.is_shared());
-        let look = shared.env.blocking("look-for-snapshot", move || target.size(&name));
-        let Ok(Ok(bytes)) = look.await else { return false };
+        let look = shared.env.blocking("look-for-snapshot", move || {
+            let header = needs_bundles.then(|| target.header(&name)).flatten();
+            target.size(&name).map(|bytes| (bytes, header.is_some_and(|it| !it.includes_bundles)))
+        });
+        let Ok(Ok((bytes, lacks_bundles))) = look.await else { return false };
         if bytes == Some(good.bytes) {
             self.seen = Some(good.name.clone());
-            return false;
+            return lacks_bundles;
         }
         // A snapshot in a directory may be on the node that was the leader when it was saved.
         let is_lost = is_shared || self.seen.as_ref() == Some(&good.name);

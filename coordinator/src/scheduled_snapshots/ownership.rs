@@ -92,7 +92,8 @@ mod tests {
             ("from after the restore", ours, 600, 30, true),
             ("ahead of the log", ours, 600, 41, false),
         ] {
-            let header = SnapshotHeader { fleet, fleet_name: "home".into(), index, log_time_ms };
+            let (fleet_name, includes_bundles) = ("home".into(), false);
+            let header = SnapshotHeader { fleet, fleet_name, index, log_time_ms, includes_bundles };
             assert_eq!(scope.contains(&header), expected, "{what}");
         }
     }

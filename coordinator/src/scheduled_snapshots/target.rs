@@ -135,7 +135,7 @@ impl ScheduledSnapshotTarget {
         Ok(sorted.map(|(_, name)| (name.clone(), self.header(name))).collect())
     }
 
-    fn header(&self, name: &str) -> Option<SnapshotHeader> {
+    pub(super) fn header(&self, name: &str) -> Option<SnapshotHeader> {
         match self {
             Self::Directory(directory) => read_header(&directory.join(name)),
             Self::Bucket(bucket) => {

@@ -59,7 +59,7 @@ snapshots: {}
   # to: s3://BUCKET/PREFIX/snapshots    # the default, with the bucket's settings
   # schedule: "30 2 * * *"    # the default; "never" disables snapshots
   # time_zone: UTC
-  # include_bundles: false
+  # include_bundles: true    # by default, snapshots contain the backups unless the bucket has them
   # keep_last: 7
   # keep_days: 0
   # stale_after_hours: 48

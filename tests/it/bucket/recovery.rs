@@ -91,6 +91,27 @@ async fn assert_no_key_loss(agent: &Agent) {
 }
 
 #[tests::simulated(second_tier)]
+async fn snapshot_has_the_backups_until_the_bucket_does() {
+    let bucket = tempfile::tempdir().expect("a directory");
+    let fleet = fleet_with_bucket(bucket.path()).await;
+    let (agent, cli) = (agent_of(&fleet).await, fleet.admin_cli());
+    change_and_back_up(&agent, 1).await;
+    let includes_bundles = async |name: &str| {
+        let file = save_snapshot(&fleet, name).await;
+        let found = cli.json(&["snapshot", "inspect", text(&file)]).await;
+        assert_eq!(found["omitted_bundles"], 0, "{name}: {found}");
+        found["includes_bundles"] == true
+    };
+    assert!(includes_bundles("unused-bucket").await);
+    cli.json(&["fleet", "bundles", "--to", "bucket"]).await;
+    includes_bundles("arriving").await;
+    wait_for_bundle_status(&fleet, "the move ends", |status| is_settled(status, "bucket")).await;
+    assert!(!includes_bundles("in-bucket").await);
+    cli.json(&["fleet", "bundles", "--to", "disks"]).await;
+    assert!(includes_bundles("leaving").await);
+}
+
+#[tests::simulated(second_tier)]
 async fn backups_after_the_snapshot_survive_losing_all_coordinators() {
     let bucket = tempfile::tempdir().expect("a directory");
     let mut fleet = fleet_with_bucket(bucket.path()).await;

@@ -42,7 +42,7 @@ impl SnapshotFixture {
         let first = Tree::read(&source);
         let snapshot = fleet.scratch("snapshots").join("fleet.snapshot");
         let mut arguments = vec!["snapshot", "save", text(&snapshot)];
-        arguments.extend(include_bundles.then_some("--include-bundles"));
+        arguments.extend((!include_bundles).then_some("--no-bundles"));
         agent.cli.json(&arguments).await;
         std::fs::write(source.join("app.yaml"), "replicas: 4\n").expect("made");
         assert_eq!(agent.backup().await, 2);

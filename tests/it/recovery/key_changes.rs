@@ -17,7 +17,7 @@ const FINDING: &str = "snapshot-needs-previous-key";
 
 async fn save(fleet: &Fleet, name: &str) -> PathBuf {
     let file = fleet.scratch("snapshots").join(name);
-    fleet.admin_cli().json(&["snapshot", "save", text(&file)]).await;
+    fleet.admin_cli().json(&["snapshot", "save", text(&file), "--no-bundles"]).await;
     file
 }
 

@@ -70,10 +70,7 @@ fn sha256(path: &Path) -> Vec<u8> {
 async fn schedule_saves_to_directory_and_prunes_only_own_files() {
     let directory = tempfile::tempdir().expect("a directory");
     let place = directory.path().display();
-    let section = format!(
-        "schedule = \"*/2 * * * * *\"\nto = \"file://{place}\"\nkeep_last = 2\n\
-         include_bundles = true\n"
-    );
+    let section = format!("schedule = \"*/2 * * * * *\"\nto = \"file://{place}\"\nkeep_last = 2\n");
     let foreign = directory.path().join("fleet-notes.snapshot");
     std::fs::write(&foreign, "mine").expect("write");
     let mut fleet = fleet_with(&section).await;
@@ -135,6 +132,32 @@ async fn schedule_saves_to_directory_and_prunes_only_own_files() {
         (!kinds(&status).contains(&"snapshot-failed".to_owned())).then_some(())
     })
     .await;
+}
+
+/// Earlier releases omitted the backups by default, so an upgraded fleet may have such a snapshot.
+#[tests::simulated]
+async fn snapshot_without_backups_is_replaced_unless_requested() {
+    const OMIT: &str = "include_bundles = false\n";
+    let directory = tempfile::tempdir().expect("a directory");
+    let place = directory.path().display();
+    let mut fleet = Fleet::prepare(TestFleetSettings::single());
+    let section = format!("[snapshots]\nschedule = \"0 0 1 1 *\"\nto = \"file://{place}\"\n{OMIT}");
+    fleet.node(1).edit_config("[limits]", &format!("{section}[limits]"));
+    fleet.start_and_wait().await;
+    let first = wait_for_good_snapshot(&fleet, "the first", |_| true).await;
+    let found = inspect(&fleet, &directory.path().join(&first.name)).await;
+    assert_eq!(found["includes_bundles"], false);
+    let mut harbour = RawCluster::register(&fleet, "harbour").await;
+    harbour.backup(&fleet.address(1), &[TestFileContent::file("a", b"a")]).await;
+
+    fleet.stop_all().await;
+    fleet.node(1).edit_config(OMIT, "");
+    fleet.start_and_wait().await;
+    let second = wait_for_good_snapshot(&fleet, "another", |row| row.name != first.name).await;
+    let found = inspect(&fleet, &directory.path().join(&second.name)).await;
+    assert!(found["bundles"].as_u64() > Some(0) && found["omitted_bundles"] == 0, "{found}");
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    assert_eq!(fleet.status(1).await.last_good_snapshot.expect("a snapshot").name, second.name);
 }
 
 /// Stalled readers each hold a snapshot stream open. The schedule has a stream of its own.

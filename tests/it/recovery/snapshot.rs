@@ -61,7 +61,7 @@ async fn snapshot_saves_through_any_node_and_inspects_offline() {
     let scratch = fleet.scratch("snapshots");
     let out = |name: &str| scratch.join(name).display().to_string();
     let cli = cli_at(&fleet, "operator", &[fleet.address(follower)]);
-    let saved = cli.json(&["snapshot", "save", &out("a.snapshot"), "--include-bundles"]).await;
+    let saved = cli.json(&["snapshot", "save", &out("a.snapshot")]).await;
     assert_eq!(saved["verdict"], "good");
     // Another leader may have been elected in the meantime.
     assert!(
@@ -70,7 +70,13 @@ async fn snapshot_saves_through_any_node_and_inspects_offline() {
     assert!(saved["bundle_bytes"].as_u64().expect("bytes") > BYTES as u64, "{saved}");
     assert_eq!(saved["state"]["points"], 1);
     assert!(saved["sealed_index"].as_u64() > saved["index"].as_u64(), "{saved}");
-    let small = cli.json(&["snapshot", "save", &out("b.snapshot")]).await;
+    let small = cli.json(&["snapshot", "save", &out("b.snapshot"), "--no-bundles"]).await;
+    assert_eq!(
+        (&saved["omitted_bundles"], &small["omitted_bundles"]),
+        (&0.into(), &saved["bundles"])
+    );
+    let shown = Cli::finish(cli.table_command(&["snapshot", "inspect", &out("b.snapshot")])).await;
+    assert!(shown.stdout.contains("lacks backups that no bucket keeps"), "{shown:?}");
     assert_eq!((&small["includes_bundles"], &small["bundles"]), (&false.into(), &0.into()));
     assert!(small["bytes"].as_u64() < Some(100_000), "{small}");
     // An existing file is never overwritten.

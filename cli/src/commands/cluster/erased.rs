@@ -42,7 +42,7 @@ pub(crate) fn copy_rows(copies: &[KeyCopyView], zone: &jiff::tz::TimeZone) -> St
     }
     // The audit log does not record whether these include bundles.
     let is_scheduled = copies.iter().any(|copy| copy.what == "scheduled-snapshot");
-    let unless = "A scheduled snapshot contains no keys if [snapshots] excludes bundles.\n";
+    let unless = "A scheduled snapshot contains no keys if `snapshot inspect` shows no bundles.\n";
     format!(
         "These copies may contain the cluster's keys. Anyone with a copy and a matching key can \
          decrypt it:\n\

@@ -67,11 +67,14 @@ impl TransferProgress {
     }
 }
 
-/// Options of [`Client::save_snapshot`].
+/// Options of [`Client::save_snapshot`]. By default, a snapshot includes the bundles, which stay
+/// encrypted, unless they are in the bucket and stay there.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SaveOptions {
-    /// Include all bundles, which stay encrypted.
+    /// Include all bundles, even if the bucket has them. It overrides `no_bundles`.
     pub include_bundles: bool,
+    /// Omit the bundles, even if no bucket has them.
+    pub no_bundles: bool,
     /// Maximum download rate in bytes per second, or 0 for no limit.
     pub limit: u64,
 }
@@ -99,6 +102,8 @@ pub struct SnapshotView {
     pub bundle_bytes: u64,
     /// Number of needed bundles that no coordinator had, so that they are not in the file.
     pub absent_bundles: u64,
+    /// Number of bundles that the coordinators had, but that neither the file nor a bucket keeps.
+    pub omitted_bundles: u64,
     /// The last audit log entry, with its recomputed hash.
     pub audit_head: AuditPositionView,
     /// Number of audit log entries that the saving coordinator did not have.
@@ -136,6 +141,7 @@ impl SnapshotView {
             bundles: found.bundles,
             bundle_bytes: found.bundle_bytes,
             absent_bundles: found.absent_bundles,
+            omitted_bundles: found.omitted_bundles,
             audit_missing: found.audit.missing,
             audit_bytes: found.audit_bytes,
             audit_head: found.audit.head.into(),
@@ -306,7 +312,16 @@ fn write(path: &Path, mut parts: mpsc::Receiver<Part>, env: &Env) -> Result<Veri
 impl Client {
     /// Saves a snapshot to the new file `out` and verifies it. Starts again if the leader changes.
     #[proto::boxed]
-    pub async fn save_snapshot(&self, out: &Path, options: SaveOptions) -> Result<SnapshotView> {
+    pub async fn save_snapshot(
+        &self,
+        out: &Path,
+        mut options: SaveOptions,
+    ) -> Result<SnapshotView> {
+        if !options.include_bundles && !options.no_bundles {
+            let it = self.bundle_location().await?;
+            options.include_bundles =
+                it.home != "bucket" || !it.settled && it.in_bucket < it.bundles;
+        }
         let partial = temp_path_for(out, self.env());
         let mut retries = 0;
         let saved = loop {

@@ -20,12 +20,14 @@ use crate::output::{count, is_wide};
 #[derive(Debug, Subcommand)]
 pub enum SnapshotCommand {
     /// Save the coordinators' state to a file (requires the operator role)
+    ///
+    /// The snapshot also contains the backups, which stay encrypted, unless a bucket has them.
     #[command(after_help = "Examples:
-  # Save the state and all backup data
-  strongroom snapshot save prod.snapshot --include-bundles
+  # Save everything that a recovery needs, apart from the bucket
+  strongroom snapshot save prod.snapshot
 
-  # Save only the state
-  strongroom snapshot save prod-state.snapshot")]
+  # Include the backups in the bucket too
+  strongroom snapshot save prod.snapshot --include-bundles")]
     Save(SaveArgs),
     /// Verify a snapshot file and summarize its contents, without a coordinator
     #[command(after_help = "Examples:
@@ -68,9 +70,12 @@ pub struct SaveArgs {
     /// The file to write.
     #[command(flatten)]
     pub to: OutFile,
-    /// Also include the backup data (bundles), which stays encrypted
+    /// Include the backup data (bundles), even if a bucket has it
     #[arg(long)]
     pub include_bundles: bool,
+    /// Omit the backup data, even if no bucket has it
+    #[arg(long, conflicts_with = "include_bundles")]
+    pub no_bundles: bool,
     /// Maximum download rate per second, such as 16MiB. 0 means unlimited
     #[arg(long = "limit-rate", alias = "limit", value_name = "SIZE", default_value = "0", value_parser = crate::commands::flags::size::parse)]
     pub limit: u64,
@@ -101,17 +106,22 @@ fn describe_internals(view: &SnapshotView) -> String {
 fn describe(view: &SnapshotView) -> String {
     let bundles = if view.includes_bundles {
         format!("{} included, {}", count(view.bundles, "bundle"), ByteCount::new(view.bundle_bytes))
+    } else if view.omitted_bundles == 0 && view.state.bundles > view.absent_bundles {
+        "not included; they are in the bucket".to_owned()
     } else {
-        "not included; they remain on the coordinators".to_owned()
+        "not included".to_owned()
     };
     let audit = match (view.audit_head.number, view.audit_missing) {
         (0, _) => "no entries".to_owned(),
         (last, 0) => format!("{}, complete and intact", count(last, "entry")),
         (last, missing) => format!("{}, {missing} of them missing", count(last, "entry")),
     };
-    let verdict = match view.absent_bundles {
-        0 => "intact".to_owned(),
-        absent => format!(
+    let verdict = match (view.omitted_bundles, view.absent_bundles) {
+        (0, 0) => "intact".to_owned(),
+        (1.., _) => "intact, but it lacks backups that no bucket keeps. If you lose the \
+            coordinators' disks, you cannot restore them from this snapshot"
+            .to_owned(),
+        (0, absent) => format!(
             "intact, but missing {} that no coordinator had; the affected backups cannot be \
              restored from it",
             count(absent, "bundle")
@@ -154,8 +164,8 @@ async fn save(arguments: &SaveArgs, context: &Context) -> Result<()> {
     let out = &arguments.to.path();
     require_absent(out)?;
     let client = context.connect()?;
-    let options =
-        SaveOptions { include_bundles: arguments.include_bundles, limit: arguments.limit };
+    let SaveArgs { include_bundles, no_bundles, limit, .. } = *arguments;
+    let options = SaveOptions { include_bundles, no_bundles, limit };
     let view = client.save_snapshot(out, options).await?;
     context
         .screen
