@@ -152,8 +152,9 @@ async fn incident_an_admin_and_signer_leaves() {
 
     // The second accident: the contractor, who has no signer's key, revokes the last signer.
     let contractor = User::in_directory("contractor", directory).await;
-    let done = contractor.run("user revoke admin").await.success();
-    assert!(done.json()["has_access"] == true && done.stdout.contains("last signer"), "{done:?}");
+    let done = contractor.run("user revoke admin").await;
+    done.assert_refused("the last signer", Code::Partial, &["last signer", "access init"]);
+    assert_eq!(done.json()["has_access"], true);
     let shares = format!("--recovery-key {}", text(&company.sso.path("keys/recovery.key")));
     contractor.json(&format!("access init {shares}")).await;
     assert_eq!(contractor.json("user revoke admin --no-wait").await["has_access"], false);
@@ -230,8 +231,8 @@ async fn incident_a_laptop_is_lost() {
 
     // The admin on duty is not a signer, so the grant remains, and a finding says so.
     let on_duty = enroll_user(&company.sso.fleet, "duty", "admin", &[]).await;
-    let done = Cli::with_user_dir(&on_duty).run(&["user", "revoke", "alice"]).await.success();
-    assert!(done.stdout.contains("strongroom access revoke alice"), "{done:?}");
+    let done = Cli::with_user_dir(&on_duty).run(&["user", "revoke", "alice"]).await;
+    done.assert_refused("no signer", Code::Partial, &["strongroom access revoke alice"]);
     assert!(thief.restore(&company.in_bucket("harbour")).await.is_ok());
     assert!(company.grant_findings(&["grant-mismatch"]).await.contains("alice was revoked"));
     admin.json("access revoke alice").await;

@@ -76,8 +76,9 @@ async fn personal_key_reads_the_bucket_until_access_is_revoked() {
     it.admin.json(&bob.grant("--cluster harbour")).await;
     it.until_restorable(&it.alice, "harbour@1").await;
     // An admin who is not a signer can end only the login.
-    let revoked = User::new(&it.fleet, "carol", Role::Admin).await.json("user revoke alice").await;
-    assert!(revoked["warnings"].to_string().contains("access revoke alice"), "{revoked}");
+    let revoked = User::new(&it.fleet, "carol", Role::Admin).await.run("user revoke alice").await;
+    revoked.assert_refused("no signer", proto_types::Code::Partial, &["access revoke alice"]);
+    assert_eq!((revoked.exit, &revoked.json()["revoked"]), (6, &true.into()));
     back_up(&it.harbour, "second").await;
     it.fleet.node_mut(1).kill();
 

@@ -17,6 +17,10 @@ use tests::{Cli, until};
 
 /// Results that were changed on purpose: the release, the start of the call, this build's exit code, and
 /// the reason. Each is also listed in `CHANGELOG.md`.
+///
+/// The script reaches neither of these two changes. `user revoke` exits with 6 while the grant remains,
+/// because 0 told scripts that the access had ended. Without a terminal or `--yes`, a command that has
+/// something to confirm exits with 2, because it used to act without consent.
 const CORRECTED: &[(&str, &str, i32, &str)] = &[
     ("47aa29c", "operator revoke nobody", 5, "a mistyped name revoked nobody and succeeded"),
     ("47aa29c", "backup verify --from keys/", 2, "a file of another kind is not damaged"),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use backup::text::escape::plain;
 use client::access::{AccessChangeView, AccessKeys};
 use client::name_list::first_names;
-use client::{Client, Result};
+use client::{Client, Error, Result};
 use proto_types::Code;
 use serde::Serialize;
 
@@ -35,15 +35,15 @@ impl AccessEnded {
 }
 
 /// Ends a revoked user's grant and signer role, if this machine can sign. The login has already
-/// ended, so every problem is a warning.
+/// ended, so the caller prints the result before it returns the error for any access that remains.
 pub(crate) async fn end_access(
     client: &Client,
     user: &str,
     change: &ChangeArgs,
     context: &Context,
-) -> AccessEnded {
+) -> (AccessEnded, Result<()>) {
     if client.has_access(user).await.is_ok_and(|has| !has) {
-        return AccessEnded::default();
+        return (AccessEnded::default(), Ok(()));
     }
     let sign = async {
         let can_sign = change.recovery.is_given() || client.is_signer().await?;
@@ -54,27 +54,34 @@ pub(crate) async fn end_access(
     let (signed, has_access) =
         (Box::pin(sign).await, client.has_access(user).await.unwrap_or(true));
     let user = plain(user);
-    match &signed {
-        Err(error) if error.code() != Code::NothingMatches => context.screen.warn(&format!(
-            "{user} still has a grant or is a signer ({}; {}). With read access to the bucket, their \
-             personal key can still decrypt past and new backups, and those reads are not audited; to \
-             end that, a signer runs `strongroom access revoke {user}`",
-            error.cli_message(),
-            error.cli_remedy().unwrap_or_default()
-        )),
-        _ if has_access => context.screen.warn(&format!(
-            "{user} is the last signer, and stays one; run `strongroom access init --shares`, and \
-             then this command again"
-        )),
-        Ok(view) if view.pending.as_ref().is_none_or(|pending| !pending.is_empty()) => {
+    let remains = |message: String, remedy: String| {
+        Err(Error::new(Code::Partial, format!("the login is revoked, but {user} {message}"))
+            .with_remedy(remedy))
+    };
+    let result = match &signed {
+        Err(error) if has_access && error.code() != Code::NothingMatches => remains(
+            format!(
+                "still has a grant or is a signer ({}; {}). With read access to the bucket, their \
+                 personal key can still decrypt past and new backups, and those reads are not audited",
+                error.cli_message(),
+                error.cli_remedy().unwrap_or_default()
+            ),
+            format!("have a signer run `strongroom access revoke {user}`"),
+        ),
+        _ if has_access => remains(
+            "is the last signer, and stays one".to_owned(),
+            "run `strongroom access init --shares`, and then this command again".to_owned(),
+        ),
+        Ok(view) if view.pending.as_ref().is_some_and(Vec::is_empty) => Ok(()),
+        _ => {
             context.screen.warn(&format!(
                 "until an agent applies the change, {user} can decrypt that cluster's new backups; \
                  check with `strongroom access list`"
-            ))
+            ));
+            Ok(())
         }
-        _ => {}
-    }
-    AccessEnded { access: signed.ok(), has_access }
+    };
+    (AccessEnded { access: signed.ok(), has_access }, result)
 }
 
 fn sync_advice(users: &[String]) -> String {

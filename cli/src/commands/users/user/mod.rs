@@ -78,7 +78,7 @@ pub enum UserCommand {
     /// role)
     ///
     /// The login ends at once, even if the user is connected. Only a signer can end a grant. Until then,
-    /// a user who can read the bucket can still decrypt backups there.
+    /// a user who can read the bucket can still decrypt backups there, and this command exits with code 6.
     #[command(after_help = "Examples:
   # Remove a user who has left, or whose laptop is lost
   strongroom user revoke bob
@@ -346,8 +346,8 @@ async fn revoke(arguments: RevokeArgs, context: &Context) -> Result<()> {
     let client = context.connect()?;
     let name = client.resolve_user(&arguments.name).await?;
     let login = client.revoke_login(&name, arguments.unlisted).await?;
-    let access = access::end_access(&client, &name, &arguments.change, context).await;
-    context.screen.show(&RevokeOutput { login, access }, describe_revoked)
+    let (access, result) = access::end_access(&client, &name, &arguments.change, context).await;
+    context.screen.show(&RevokeOutput { login, access }, describe_revoked).and(result)
 }
 
 fn describe_revoked(RevokeOutput { login, access }: &RevokeOutput) -> String {
