@@ -26,12 +26,12 @@ use tests::{Agent, Fleet, RawCluster, TestFleetSettings};
 use super::notifications::Receivers;
 
 /// Panels that are empty on a healthy fleet.
-const EMPTY_WHEN_HEALTHY: [&str; 6] = [
-    "fleet/Findings",
+const EMPTY_WHEN_HEALTHY: [&str; 3] =
+    ["fleet/Findings", "fleet/Bucket and notification findings", "cluster/Findings"];
+/// Tiles that count problems, and have one series with the value 0 on a healthy fleet.
+const ZERO_WHEN_HEALTHY: [&str; 3] = [
     "fleet/Reasons for not being protected",
     "fleet/Critical findings by kind",
-    "fleet/Bucket and notification findings",
-    "cluster/Findings",
     "cluster/Reasons for not being protected",
 ];
 const TILES_BY_VERDICT: [&str; 3] =
@@ -174,6 +174,9 @@ fn query_problem(
     }
     if plain.is_empty() || labelled.is_empty() || all().any(|series| !series.value.is_finite()) {
         return Some("no number");
+    }
+    if ZERO_WHEN_HEALTHY.contains(&&*query.place) && all().any(|series| series.value > 0.0) {
+        return Some("not zero");
     }
     if all().any(|series| query.labels.iter().any(|label| series.label(label).is_empty())) {
         return Some("a label is missing");
