@@ -149,7 +149,20 @@ fn backups_inside_the_cluster_are_reported_until_accepted() {
     scenario.protect_cluster("");
     let kind = "backups-inside-cluster";
     let status = scenario.until_json("strongroom status", |it| it["findings"][0]["kind"] == kind);
-    assert_eq!(status["clusters"][0]["verdict"]["protected"], true, "{status}");
+    let verdict = &scenario.json("strongroom status")["clusters"][0]["verdict"];
+    assert_eq!(verdict["reasons"][0]["kind"], "no-outside-copy", "{status}");
+    let (label, checked) = (
+        "backed up, but only inside this cluster",
+        scenario.attempt("strongroom status --check -o table"),
+    );
+    assert_eq!(checked.exit, 6, "{checked:?}");
+    assert!(checked.stdout.contains(label) && checked.stdout.contains("bucket.url"), "{checked:?}");
+    // The alert rules must not see this reason.
+    let _forward =
+        scenario.spawn("exec kubectl -n strongroom port-forward strongroom-0 :9464 > forward.log");
+    let scrape = "curl --silent --noproxy '*' $(grep -om1 '127.0.0.1:[0-9]*' forward.log)/metrics";
+    let metrics = scenario.until_output(scrape, kind);
+    assert!(!metrics.contains("no-outside-copy"), "{metrics}");
     // `run` and `json` require exit code 0.
     for command in ["strongroom status", "strongroom report"] {
         let output = scenario.run(command);
@@ -157,10 +170,11 @@ fn backups_inside_the_cluster_are_reported_until_accepted() {
     }
     assert_eq!(scenario.json("strongroom report")["needs_attention"], true);
     let page = ui_home_page(&scenario);
-    assert!(page.contains(kind), "{page}");
+    assert!(page.contains(kind) && page.contains(label), "{page}");
     scenario.run(&format!("strongroom finding clear --kind {kind} --cluster {CLUSTER}"));
     scenario.back_up_a_change();
     assert_eq!(scenario.json("strongroom finding list"), json!([]));
+    scenario.run("strongroom status --check");
 }
 
 /// Starts the UI, signs in, and returns its first page.

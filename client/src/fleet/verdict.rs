@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 
 use coordinator_core::finding_kinds::{CLOCK_BEHIND, CLOCK_JUMPED};
 use proto::v1;
-use proto_types::verdict::{BackupFacts, ClusterFacts, FindingFacts, SourceFacts, evaluate};
+use proto_types::verdict::{
+    BackupFacts, ClusterFacts, FindingFacts, SourceFacts, StatusOnlyFacts, evaluate,
+};
 pub use proto_types::verdict::{Reason, Verdict, kind};
 use proto_types::{LogTime, Sequence, Severity};
 
@@ -45,10 +47,11 @@ pub(crate) fn add_missing(status: &mut v1::GetStatusResponse, local: LogTime) {
         let cluster = row.cluster.get_or_insert_default();
         let is_unchecked =
             |backup: &v1::Point| backup.bucket_bundles > 0 && backup.bucket_seen_ms == 0;
+        let is_unchecked = row.newest_proved.as_ref().is_some_and(is_unchecked);
         let facts = ClusterFacts {
             findings: findings.remove(cluster.name.as_str()).unwrap_or_default(),
             fleet_findings: &fleet_findings,
-            is_unchecked: row.newest_proved.as_ref().is_some_and(is_unchecked),
+            status_only: StatusOnlyFacts { is_unchecked, ..StatusOnlyFacts::default() },
             ..cluster_facts(cluster)
         };
         let backups = || row.newest.iter().chain(&row.newest_proved);

@@ -16,8 +16,8 @@ use coordinator_core::{
     ObservedVerdict, PrincipalId, RecordVerdicts, SetReceivers, State,
 };
 use proto::ApiError;
-use proto_types::verdict::Reason;
 use proto_types::verdict::kind::{CRITICAL_FINDING, DATA_LOSS, NO_BACKUP, REVOKED, SOURCE_EMPTIED};
+use proto_types::verdict::{Reason, StatusOnlyFacts};
 use proto_types::{ClusterId, Code, LogTime, Sha256, count};
 
 use super::Notifier;
@@ -139,8 +139,9 @@ pub(super) fn changed_verdicts(
     let revoked = hash_of([Some(REVOKED), None, None]);
     let mut changed = Vec::new();
     for cluster in state.clusters() {
-        // Listing the bucket is too expensive here. If it is unreachable, that is a finding.
-        let evaluate = |of_fleet| state.evaluate_protection(cluster, of_fleet, false, now).verdict;
+        let evaluate = |of_fleet| {
+            state.evaluate_protection(cluster, of_fleet, StatusOnlyFacts::default(), now).verdict
+        };
         let (own, known) = (evaluate(&[]), queue.reasons(&cluster.id));
         let (is_revoked, mut reasons) = (own.has_any(&[REVOKED]), own.reasons);
         let is_new = reasons.first().is_some_and(|reason| reason.kind == NO_BACKUP)

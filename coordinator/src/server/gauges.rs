@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use coordinator_core::{Finding, FindingKey, FindingScope, PrincipalId, State};
 use proto::tls::TlsMaterial;
-use proto_types::verdict::{Verdict, kind};
+use proto_types::verdict::{StatusOnlyFacts, Verdict, kind};
 use proto_types::{ClusterId, LogTime, Severity};
 
 use crate::agents::active::AgentHeartbeatRegistry;
@@ -229,8 +229,8 @@ impl GaugeTracker {
         for cluster in state.clusters() {
             let figures = by_cluster.entry(cluster.name.clone()).or_default();
             let kinds = self.reasons.entry(cluster.name.clone()).or_default();
-            // Listing the bucket is too expensive here. If it is unreachable, that is a finding.
-            let verdict = state.evaluate_protection(cluster, &fleet_findings, false, now).verdict;
+            let omitted = StatusOnlyFacts::default();
+            let verdict = state.evaluate_protection(cluster, &fleet_findings, omitted, now).verdict;
             if verdict.has_any(&[kind::REVOKED]) {
                 continue;
             }

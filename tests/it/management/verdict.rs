@@ -9,7 +9,7 @@ use tests::agent::text;
 use tests::faults::crash_points::noise;
 use tests::fleet::metrics;
 use tests::wait::{until, until_true};
-use tests::{Agent, Cli, Fleet};
+use tests::{Agent, Cli, Fleet, RawCluster};
 
 use crate::retention::safety::largest_bundle;
 
@@ -44,6 +44,7 @@ async fn assert_verdict(fleet: &Fleet, expected: &[&str]) {
     let report = cli.json(&["report"]).await;
     assert_eq!(&report["clusters"][0]["verdict"], verdict);
     assert!(is_protected || report["needs_attention"] == true, "{report}");
+    assert_eq!(cli.run(&["status", "--check"]).await.exit, if is_protected { 0 } else { 6 });
     let address = fleet.node(1).metrics_address();
     let series = "strongroom_cluster_protected{member_cluster=\"harbour\"}";
     until_true("the metric agrees", async || {
@@ -188,4 +189,53 @@ async fn damaged_backups_protect_nothing_until_replaced_and_accepted() {
     // A later scrub finds the same loss.
     assert_ne!(cli.run(&["node", "scrub"]).await.exit, 0);
     assert_verdict(&fleet, &[]).await;
+}
+
+#[tests::simulated]
+async fn cluster_is_unprotected_an_hour_after_its_agent_stops() {
+    let mut fleet = Fleet::start_single().await;
+    let (cli, mut agent) = (fleet.admin_cli(), protected_cluster(&fleet, &["data"]).await);
+    agent.kill();
+    fleet.restart_with_clock_offset(50 * 60_000).await;
+    tokio::time::sleep(Duration::from_secs(130)).await;
+    assert!(agent.has_finding("agent-offline").await);
+    assert_verdict(&fleet, &[]).await;
+
+    // A coordinator that has just started has seen no heartbeats yet.
+    fleet.restart_with_clock_offset(60 * 60_000).await;
+    let verdict = cli.json(&["status", "--wait"]).await["clusters"][0]["verdict"].take();
+    assert_eq!(kinds(&verdict), ["agent-stopped"]);
+    assert_eq!(cli.json(&["cluster", "show", "harbour"]).await["verdict"], verdict);
+    assert_eq!(cli.json(&["cluster", "list"]).await[0]["verdict"], verdict);
+    let report = cli.json(&["report"]).await["clusters"][0].take();
+    assert_eq!((&report["verdict"], &report["problems"]), (&verdict, &json!(["warning-finding"])));
+    tokio::time::sleep(Duration::from_secs(65)).await;
+    clear(&cli, "agent-offline").await;
+    let status = cli.run(&["status", "--check"]).await;
+    let summary = "the only cluster is not protected: harbour (agent stopped)";
+    assert_eq!((status.exit, &status.json()["summary"]), (6, &json!(summary)));
+
+    agent.start().await;
+    assert_verdict(&fleet, &[]).await;
+}
+
+#[tests::simulated]
+async fn status_check_passes_only_for_confirmed_protection() {
+    let mut fleet = Fleet::start_single().await;
+    let cli = fleet.admin_cli();
+    let check = async |more: &[&str]| cli.run(&[&["status", "--check"], more].concat()).await.exit;
+    assert_eq!(check(&["--wait"]).await, 5, "there is no cluster");
+    let _agent = protected_cluster(&fleet, &["data"]).await;
+    let _quay = RawCluster::register(&fleet, "quay").await;
+    cli.json(&["status"]).await;
+    let failed = cli.run(&["status", "--check"]).await;
+    failed.assert_refused("no backup", Code::Partial, &["not protected: quay"]);
+    assert_eq!([check(&["harbour"]).await, check(&["quay"]).await], [0, 6]);
+    assert_eq!([check(&["dock"]).await, check(&["-l", "env=none"]).await], [5, 5]);
+    assert_eq!([check(&["--stale"]).await, check(&["--watch"]).await], [2, 2]);
+
+    cli.json(&["cluster", "revoke", "quay"]).await;
+    assert_eq!([check(&[]).await, check(&["quay"]).await], [0, 6]);
+    fleet.node_mut(1).kill();
+    assert_eq!(check(&[]).await, 3);
 }

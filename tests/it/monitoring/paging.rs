@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use proto::identity::{Principal, Role};
+use serde_json::json;
 use tests::fleet::{NODES, TestFleetSettings, metrics};
+use tests::servers::prometheus;
 use tests::wait::until_with_timeout;
 use tests::{Agent, Cli, Fleet};
 use tokio::time::Instant;
@@ -138,6 +140,51 @@ async fn returning_quorum_lets_agents_catch_up() {
 #[tests::simulated(second_tier)]
 async fn restarted_fleet_lets_agents_catch_up() {
     assert_only_the_stopped_agent_pages(&NODES).await;
+}
+
+/// Returns whether a coordinator's metrics fire a critical alert within an hour, with the rules that
+/// release 0.5.0 installed.
+fn fires_released_rule(metrics: &str) -> bool {
+    let samples = metrics.lines().filter(|it| it.starts_with("strongroom_"));
+    let series = samples.filter_map(|it| it.rsplit_once(' ')).map(|(series, value)| {
+        let (name, labels) = series.split_once('{').unwrap_or((series, "}"));
+        let series = format!("{name}{{job=\"strongroom\",instance=\"a\",{labels}");
+        json!({"series": series, "values": vec![value; 61].join(" ")})
+    });
+    let alerts = "group(max_over_time(ALERTS{severity='critical'}[1h]))";
+    let case = json!({"expr": alerts, "eval_time": "1h", "exp_samples": []});
+    let test = json!({"interval": "1m", "input_series": Vec::from_iter(series), "promql_expr_test": [case]});
+    let rules = tests::host::binary::workspace().join("tests/fixtures/alert-rules-0.5.0.yml");
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, json!({"rule_files": [rules], "tests": [test]}).to_string()).unwrap();
+    let mut promtool = std::process::Command::new("promtool");
+    let done = promtool.args(["test", "rules"]).arg(file.path()).output().unwrap();
+    let output = String::from_utf8([done.stdout, done.stderr].concat()).unwrap();
+    assert!(done.status.success() || output.contains("got: {} 1"), "{output}");
+    !done.status.success()
+}
+
+#[tests::simulated(second_tier)]
+async fn stopped_agent_pages_nobody_while_the_rpo_is_met() {
+    let mut paged = PagedFleet::start("").await;
+    let (_dock, mut quay) = (paged.enroll("dock").await, paged.enroll("quay").await);
+    quay.kill();
+    paged.fleet.restart_with_clock_offset(2 * HOUR_MS).await;
+    // This outlasts the delay of an outage's symptoms.
+    tokio::time::sleep(Duration::from_secs(630)).await;
+    let status = paged.fleet.admin_cli().json(&["status"]).await;
+    assert_eq!(status["summary"], "1 of 2 clusters is not protected: quay (agent stopped)");
+    assert_eq!((paged.alerts(), paged.receivers.bodies("ops")), (vec![], vec![]));
+
+    if let Err(reason) = prometheus::available() {
+        return tests::skip::skip("stopped_agent_pages_nobody_while_the_rpo_is_met", &reason);
+    }
+    let page =
+        metrics::scrape(&paged.fleet.node(paged.fleet.leader().await).metrics_address()).await;
+    assert!(page.contains("kind=\"agent-offline\"") && !fires_released_rule(&page), "{page}");
+    let exported =
+        r#"strongroom_cluster_unprotected_reasons{member_cluster="quay",reason="agent-stopped"} 1"#;
+    assert!(fires_released_rule(&format!("{page}\n{exported}")), "any new reason would page");
 }
 
 #[tests::simulated(second_tier)]

@@ -2,11 +2,14 @@
 
 mod watch;
 
+use backup::text::escape::plain;
 use clap::Args;
-use client::Result;
 use client::fleet::status::{StatusFailure, StatusOptions, StatusReportView};
+use client::name_list::first_names;
 use client::selector::Selector;
+use client::{Error, Result};
 use proto::v1;
+use proto_types::Code;
 
 use crate::commands::flags::selector::ClusterArgs;
 use crate::context::Context;
@@ -19,6 +22,8 @@ use crate::views::{StatusText, describe_health, show_with_warnings};
   strongroom status
   # Check one cluster
   strongroom status harbour
+  # In a script, fail unless the production clusters are protected
+  strongroom status -l env=prod --check
   # Watch the production clusters
   strongroom status -l env=prod --watch
   # Include the Raft term, replication lag and state format versions (feature levels)
@@ -38,6 +43,9 @@ pub struct StatusArgs {
     /// Wait up to 15 seconds until the coordinators have a quorum, for example after starting them
     #[arg(long)]
     pub wait: bool,
+    /// Exit with code 6 if a cluster is not protected, and with code 5 if there is no cluster
+    #[arg(long, conflicts_with_all = ["watch", "stale"])]
+    pub check: bool,
 }
 
 pub(crate) async fn run(arguments: StatusArgs, context: &Context) -> Result<()> {
@@ -47,7 +55,11 @@ pub(crate) async fn run(arguments: StatusArgs, context: &Context) -> Result<()> 
     }
     let client = context.connect()?;
     match client.fleet_status(arguments.options(context)).await {
-        Ok(status) => show(&arguments.report(status, &selector, context)?, arguments.all, context),
+        Ok(status) => {
+            let view = arguments.report(status, &selector, context)?;
+            show(&view, arguments.all, context)?;
+            if arguments.check { check(&view) } else { Ok(()) }
+        }
         Err(StatusFailure { error, partial }) => {
             if let Some(Ok(view)) =
                 partial.map(|status| arguments.report(*status, &selector, context))
@@ -57,6 +69,27 @@ pub(crate) async fn run(arguments: StatusArgs, context: &Context) -> Result<()> 
             Err(error)
         }
     }
+}
+
+/// Fails unless the selection has a protected cluster, and all others are protected or revoked.
+fn check(StatusReportView { status, standing, .. }: &StatusReportView) -> Result<()> {
+    let (code, message, remedy) = if status.stale || status.restoring {
+        (
+            Code::Unavailable,
+            standing.summary.clone(),
+            "run `strongroom status --check --wait` later",
+        )
+    } else if status.clusters.is_empty() {
+        (Code::NothingMatches, standing.summary.clone(), "run `strongroom cluster enroll NAME`")
+    } else if !standing.clusters_unprotected.is_empty() {
+        let names = first_names(&standing.clusters_unprotected);
+        (Code::Partial, format!("not protected: {names}"), "apply the fixes that the status lists")
+    } else if !status.clusters.iter().any(|cluster| cluster.verdict.protected) {
+        (Code::Partial, standing.summary.clone(), "run `strongroom cluster enroll NAME --again`")
+    } else {
+        return Ok(());
+    };
+    Err(Error::new(code, plain(&message)).with_remedy(remedy))
 }
 
 fn describe(view: &StatusReportView, all: bool, context: &Context) -> String {

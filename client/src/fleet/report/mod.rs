@@ -113,7 +113,7 @@ impl ClusterProblem {
             | kind::BACKUP_EMPTY
             | kind::BACKUP_UNCHECKED => Self::IncompleteSource,
             kind::RPO_MISSED => Self::RpoMissed,
-            kind::DATA_LOSS => Self::WarningFinding,
+            kind::DATA_LOSS | kind::AGENT_STOPPED | kind::NO_OUTSIDE_COPY => Self::WarningFinding,
             kind::DRILL_FAILED => Self::DrillFailed,
             kind::DRILL_OVERDUE => Self::DrillOverdue,
             _ => Self::CriticalFinding,

@@ -356,6 +356,7 @@ impl HealthSummary {
         }
         let is_unreported = |it: &&&ClusterStatusView| {
             findings_of(it).iter().all(|it| it.kind != AGENT_OFFLINE.name)
+                && !it.verdict.has_any(&[kind::AGENT_STOPPED])
         };
         let stopped = counted
             .iter()

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use proto_types::verdict::{
     self, BackupFacts, ClusterFacts, Evaluation, FindingFacts, SourceFacts, SourceFreshness,
+    StatusOnlyFacts,
 };
 use proto_types::{ClusterId, LogTime, Severity};
 
@@ -28,12 +29,12 @@ impl State {
     /// Evaluates whether a cluster is protected.
     ///
     /// `fleet_findings` is [`State::critical_fleet_findings`] of a state that no cluster limit has
-    /// filtered. `is_unchecked` is set if the bucket could not be checked for the last good backup.
+    /// filtered.
     pub fn evaluate_protection(
         &self,
         cluster: &Cluster,
         fleet_findings: &[&str],
-        is_unchecked: bool,
+        status_only: StatusOnlyFacts,
         now: LogTime,
     ) -> Evaluation {
         let (plan, coverage) = (self.protection_plan(cluster), self.backup_coverage(cluster));
@@ -61,7 +62,7 @@ impl State {
             sources: sources.collect(),
             findings: findings.collect(),
             fleet_findings,
-            is_unchecked,
+            status_only,
             has_failed_drill: self.drills(&cluster.id).has_unresolved_failure(false, self.level),
             is_drill_overdue: plan
                 .drill_interval_ms
@@ -85,7 +86,7 @@ impl State {
 
     /// Returns the age of each source's last good backup, as the verdict sees it.
     pub fn source_freshness(&self, cluster: &Cluster, now: LogTime) -> Vec<SourceFreshness> {
-        self.evaluate_protection(cluster, &[], false, now).sources
+        self.evaluate_protection(cluster, &[], StatusOnlyFacts::default(), now).sources
     }
 
     fn is_damaged(&self, backup: &BackupRow) -> bool {

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use coordinator_core::{Cluster, Finding, FindingKey, FindingScope, State};
+use coordinator_core::finding_kinds::{AGENT_OFFLINE, BACKUPS_INSIDE_CLUSTER};
+use coordinator_core::{Cluster, Finding, FindingHandle, FindingKey, FindingScope, State};
 use proto::{ApiError, v1};
+use proto_types::verdict::StatusOnlyFacts;
 use proto_types::{ClusterId, LogTime};
 
 use crate::bundle_manager::BucketListingResult;
@@ -74,6 +76,7 @@ pub(crate) struct StatusInputs {
     /// The state in which ages are measured from `now`.
     pub(crate) aged: State,
     pub(crate) now: LogTime,
+    pub(crate) agents: BTreeMap<ClusterId, v1::AgentStatus>,
 }
 
 pub(crate) fn statuses(
@@ -110,9 +113,16 @@ pub(crate) fn status(
     let newest_complete = state.newest_complete_backup(&cluster.id).map(backup);
     let is_unchecked =
         newest_complete.as_ref().is_some_and(|it| it.bucket_bundles > 0 && it.bucket_seen_ms == 0);
+    let is_open = |kind| FindingHandle::of_cluster(kind, cluster.id).open_finding(state).is_some();
+    // A coordinator that has just started knows of a stopped agent only from the finding.
+    let stopped = inputs.agents.get(&cluster.id).filter(|it| it.stopped || is_open(&AGENT_OFFLINE));
+    let facts = StatusOnlyFacts {
+        is_unchecked,
+        agent_stopped_ms: stopped.map_or(0, |agent| agent.silent_ms),
+        lacks_outside_copy: is_open(&BACKUPS_INSIDE_CLUSTER),
+    };
     let fleet_findings: Vec<&str> = inputs.fleet_findings.iter().map(String::as_str).collect();
-    let evaluation =
-        inputs.aged.evaluate_protection(cluster, &fleet_findings, is_unchecked, inputs.now);
+    let evaluation = inputs.aged.evaluate_protection(cluster, &fleet_findings, facts, inputs.now);
     v1::ClusterStatus {
         verdict: Some(evaluation.verdict.into()),
         cluster: Some(convert::cluster(state, cluster)),

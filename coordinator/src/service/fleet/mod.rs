@@ -40,7 +40,11 @@ impl ServiceContext {
         let look = self.bundle_manager.recent_bucket_listing(BUCKET_LISTING_MAX_AGE).await;
         let unfiltered = self.raft.local().state;
         let kinds = unfiltered.critical_fleet_findings().into_iter().map(str::to_owned);
-        lists::StatusInputs { look, fleet_findings: kinds.collect(), aged, now }
+        let now_ms = self.env.clock.elapsed_millis();
+        let agents =
+            aged.clusters().map(|it| (it.id, self.heartbeats.status(&aged, it, now_ms, now)));
+        let agents = agents.collect();
+        lists::StatusInputs { look, fleet_findings: kinds.collect(), aged, now, agents }
     }
 }
 

@@ -45,11 +45,22 @@ pub struct ClusterFacts<'a> {
     /// The kinds of the critical findings of the fleet and its coordinators. Their text is no input,
     /// because it can name clusters that the user may not see.
     pub fleet_findings: &'a [&'a str],
-    /// Whether the coordinators failed to confirm that its last good backup is in the bucket.
-    pub is_unchecked: bool,
+    pub status_only: StatusOnlyFacts,
     /// Whether a drill by its agent failed, and no drill has passed since.
     pub has_failed_drill: bool,
     pub is_drill_overdue: bool,
+}
+
+/// The facts whose reasons never page, because a finding already warns of each. Metrics and
+/// notifications pass the default: installed alert rules treat any new reason as critical.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct StatusOnlyFacts {
+    /// Whether the coordinators failed to confirm that its last good backup is in the bucket.
+    pub is_unchecked: bool,
+    /// For how long its agent has been silent, or 0 if the agent runs.
+    pub agent_stopped_ms: u64,
+    /// Whether all copies of its backups are inside it, and no user has accepted that.
+    pub lacks_outside_copy: bool,
 }
 
 /// The coordinators' record of one source.

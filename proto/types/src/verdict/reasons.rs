@@ -38,7 +38,14 @@ pub mod kind {
     pub const DRILL_FAILED: &str = "drill-failed";
     /// The policy's drill is overdue.
     pub const DRILL_OVERDUE: &str = "drill-overdue";
+    /// The agent has been silent for an hour.
+    pub const AGENT_STOPPED: &str = "agent-stopped";
+    /// The only copies of the backups are inside the cluster.
+    pub const NO_OUTSIDE_COPY: &str = "no-outside-copy";
 }
+
+/// The silence after which a stopped agent leaves its cluster unprotected.
+const AGENT_STOPPED_MS: u64 = 3_600_000;
 
 /// An agent makes its first backup when it starts, so the user has nothing to request.
 const FIRST_BACKUP_HELP: &str = "wait for the agent's first backup; if it does not appear, check \
@@ -76,6 +83,7 @@ impl Reason {
     pub fn label(&self) -> String {
         match self.kind.as_str() {
             kind::RPO_MISSED => "backup too old".to_owned(),
+            kind::NO_OUTSIDE_COPY => "backed up, but only inside this cluster".to_owned(),
             kind => kind.replace('-', " "),
         }
     }
@@ -202,7 +210,7 @@ pub(super) fn list(
         reasons.push(Reason::new(kind::CRITICAL_FINDING, message, help).of_finding(finding));
     }
 
-    if cluster.is_unchecked {
+    if cluster.status_only.is_unchecked {
         let message = "the coordinators cannot confirm that the last backup is in the bucket";
         let help = "run `strongroom fleet bundles status` to check the bucket";
         reasons.push(Reason::new(kind::BACKUP_UNCHECKED, message, help));
@@ -216,6 +224,22 @@ pub(super) fn list(
     if cluster.is_drill_overdue {
         let reason = Reason::new(kind::DRILL_OVERDUE, "the policy's drill is overdue", drill());
         reasons.push(reason.of_finding(kind::DRILL_OVERDUE));
+    }
+
+    if cluster.status_only.agent_stopped_ms >= AGENT_STOPPED_MS && !cluster.is_revoked {
+        let message = "the agent has been silent for over an hour, so changes are not backed up";
+        let help = format!(
+            "start the agent, or check its log and its connection to the coordinators. If the \
+             cluster no longer exists, run `strongroom cluster revoke {name}`"
+        );
+        reasons.push(Reason::new(kind::AGENT_STOPPED, message, help).of_finding("agent-offline"));
+    }
+    if cluster.status_only.lacks_outside_copy {
+        let message = "backed up, but only inside this cluster";
+        let help = "set the Helm value bucket.url to a bucket outside the cluster, then run \
+                    `strongroom fleet bundles --to bucket`";
+        let reason = Reason::new(kind::NO_OUTSIDE_COPY, message, help);
+        reasons.push(reason.of_finding("backups-inside-cluster"));
     }
     reasons
 }

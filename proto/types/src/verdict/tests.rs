@@ -92,7 +92,21 @@ fn damaged_and_empty_backups_do_not_count() {
     assert_reasons("backup-empty rpo-missed:files rpo-missed:vault", |case| {
         case.backups[..3].iter_mut().for_each(|backup| backup.is_empty = true);
     });
-    assert_reasons("backup-unchecked", |case| case.cluster.is_unchecked = true);
+    assert_reasons("backup-unchecked", |case| case.cluster.status_only.is_unchecked = true);
+}
+
+#[test]
+fn protection_needs_an_agent_and_an_outside_copy() {
+    assert_reasons("", |case| case.cluster.status_only.agent_stopped_ms = HOUR_MS - 1);
+    assert_reasons("agent-stopped", |case| case.cluster.status_only.agent_stopped_ms = HOUR_MS);
+    assert_reasons("revoked", |case| {
+        (case.cluster.is_revoked, case.cluster.status_only.agent_stopped_ms) = (true, HOUR_MS);
+    });
+    assert_reasons("no-outside-copy", |case| case.cluster.status_only.lacks_outside_copy = true);
+    // Metrics and notifications have only the findings.
+    for kind in ["agent-offline", "backups-inside-cluster"] {
+        assert_reasons("", |case| case.raise(kind, Severity::Warning, None));
+    }
 }
 
 #[test]

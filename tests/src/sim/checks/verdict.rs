@@ -13,7 +13,10 @@ use crate::sim::world::SimWorld;
 fn protected(state: &State) -> impl Iterator<Item = (&Cluster, Option<&BackupRow>)> {
     let findings = state.critical_fleet_findings();
     let clusters = state.clusters().filter(move |cluster| {
-        state.evaluate_protection(cluster, &findings, false, state.log_time()).verdict.protected
+        state
+            .evaluate_protection(cluster, &findings, Default::default(), state.log_time())
+            .verdict
+            .protected
     });
     clusters.map(|cluster| (cluster, state.newest_backup(&cluster.id)))
 }

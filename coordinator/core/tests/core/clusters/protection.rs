@@ -139,7 +139,10 @@ fn cleared_failure_is_remembered_from_level_9() {
         }
         let is_protected = |state: &State| {
             let row = state.cluster(&cluster(1)).unwrap();
-            state.evaluate_protection(row, &[], false, state.log_time()).verdict.protected
+            state
+                .evaluate_protection(row, &[], Default::default(), state.log_time())
+                .verdict
+                .protected
         };
         assert!(is_protected(&world.state));
         let (scope, kind) = (FindingScope::Cluster(cluster(1)), "source-out-of-reach".to_owned());
