@@ -15,9 +15,10 @@ proto_types::finding_kinds! {
          is outside the file, fix it and send SIGHUP to the agent. The \
          finding clears automatically";
     /// A cluster's backups have failed for five minutes, although the coordinators and sources are
-    /// reachable. New changes are not backed up.
+    /// reachable, or its agent keeps dying during them. New changes are not backed up.
     BACKUP_FAILING = "backup-failing", Critical, ByItself,
         "check the agent's log for the cause, such as a full bucket or a full disk under state_dir. \
+         If the agent is killed, raise its memory limit (the Helm value resources.limits.memory). \
          Then run `strongroom backup now --cluster NAME`";
     /// The coordinators' newest backup of a cluster is not the one that they last acknowledged
     /// to its agent. Backups were lost, or a coordinator is faulty or compromised.

@@ -27,6 +27,7 @@ use crate::backup::{BackupOrigin, BackupRequest, Engine, EngineStatus};
 use crate::backup_error::BackupError;
 use crate::config::Config;
 use crate::config::reload::ConfigFile;
+use crate::health::crashes::CrashCounter;
 use crate::health::disk_monitor::AgentDiskMonitor;
 use crate::heartbeat::AgentHeartbeatSender;
 use crate::keys::identity_secret::StateMirror;
@@ -62,6 +63,8 @@ struct LocalServiceState {
     engine: EngineStatus,
     last_error: String,
     busy: bool,
+    /// Whether the agent is still loading its newest backup, or listing its watched sources.
+    is_starting: bool,
     /// Whether snapshots are being taken for the next backup.
     is_prefetching: bool,
     /// Whether an on-demand backup is running or waiting for an automatic one.
@@ -108,6 +111,7 @@ pub(crate) struct LocalAgentService {
     heartbeat_sender: AgentHeartbeatSender,
     failures: RetryLog,
     disk: Arc<AgentDiskMonitor>,
+    pub(crate) crashes: Arc<CrashCounter>,
     mirror: StateMirror,
     status: Arc<Mutex<LocalServiceState>>,
     /// Cancels running backups and streams.
@@ -126,6 +130,7 @@ impl LocalAgentService {
         fatal: mpsc::Sender<BackupError>,
         config_file: Option<Arc<ConfigFile>>,
     ) -> Self {
+        engine.crashes.set_working(true);
         Self {
             cluster,
             failures: RetryLog::new("backup", env.clock.clone()),
@@ -133,12 +138,16 @@ impl LocalAgentService {
             client: engine.client().clone(),
             mirror: engine.mirror().clone(),
             disk: Arc::new(AgentDiskMonitor::under(engine.state_dir().to_owned())),
+            crashes: engine.crashes.clone(),
             heartbeat_sender,
             engine: Arc::new(tokio::sync::Mutex::new(engine)),
             all_sources: Arc::default(),
             work: Arc::default(),
             config_file,
-            status: Arc::default(),
+            status: Arc::new(Mutex::new(LocalServiceState {
+                is_starting: true,
+                ..Default::default()
+            })),
             stop,
             fatal,
         }
@@ -188,13 +197,19 @@ impl LocalAgentService {
             Ok(()) => {
                 let mut engine = self.engine.lock().await;
                 let result = engine.ensure_session().await;
-                self.update_status(|status| status.engine = engine.status());
+                self.update_status(|status| {
+                    status.engine = engine.status();
+                    // The initial listing of a watched source ends with a backup.
+                    status.is_starting &= !engine.followers().is_empty();
+                });
                 result
             }
             Err(error) => Err(error),
         };
         self.update_status(|status| {
             status.last_error = result.as_ref().err().map(ToString::to_string).unwrap_or_default();
+            // An agent on standby or without coordinators only waits.
+            status.is_starting &= result.is_ok();
         });
         result
     }
@@ -359,6 +374,7 @@ impl LocalAgentService {
 
     /// Shuts the engine down gracefully, after any running backup has ended.
     pub(crate) async fn close(&self) {
+        self.crashes.set_working(false);
         self.engine.lock().await.close().await;
     }
 
@@ -412,7 +428,10 @@ impl LocalAgentService {
     }
 
     fn update_status(&self, change: impl FnOnce(&mut LocalServiceState)) {
-        change(&mut self.status.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut status = self.status.lock().unwrap_or_else(PoisonError::into_inner);
+        change(&mut status);
+        let is_working = status.is_starting || status.is_busy();
+        self.crashes.set_working(is_working && !self.stop.is_cancelled());
     }
 
     /// Runs one backup until it finishes or the agent stops.
@@ -438,7 +457,7 @@ impl LocalAgentService {
         let is_fleet_away = result.as_ref().is_err_and(|it| UNREACHABLE_CODES.contains(&it.code()))
             && !self.heartbeat_sender.is_confirmed();
         self.update_status(|status| {
-            status.busy = false;
+            (status.busy, status.is_starting) = (false, false);
             status.engine = engine.status();
             status.last_error = result.as_ref().err().map(ToString::to_string).unwrap_or_default();
             let now = self.env.clock.elapsed_millis();

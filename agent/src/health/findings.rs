@@ -7,6 +7,7 @@ use proto::v1;
 use proto_types::{FindingKind, count, shared_finding_kinds};
 use sources::KINDS;
 
+use super::crashes::CRASH_LOOP_MIN;
 use crate::finding_kinds::{self, BACKUP_FAILING, BACKUPS_TOO_OLD};
 
 /// Returns all tables of finding kinds that an agent can raise.
@@ -22,6 +23,16 @@ pub fn tables() -> impl Iterator<Item = &'static [FindingKind]> {
 pub(crate) fn failing(code: &str) -> v1::Finding {
     let message = format!("backups have been failing for at least five minutes: {code}");
     raise(&BACKUP_FAILING, "", message)
+}
+
+/// Builds the finding for an agent that keeps dying. Its subject separates it from [`failing`],
+/// which a restart clears.
+pub(crate) fn crashing() -> v1::Finding {
+    let message = format!(
+        "the agent was killed or crashed at least {CRASH_LOOP_MIN} times before it could finish a \
+         backup; the likely cause is its memory limit"
+    );
+    raise(&BACKUP_FAILING, "crashes", message)
 }
 
 /// Builds the finding for a cluster that has had no complete backup for `hours`.

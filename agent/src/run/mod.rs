@@ -299,6 +299,11 @@ async fn run_tasks(
     let (config, heartbeat_sender) = (&loaded.config, service.heartbeat_sender());
     let stop = CancellationToken::new();
     let _stop_watches = stop.clone().drop_guard();
+    // Opening the session reports a crash loop. It comes first, because the initial listing may be
+    // the cause. `establish_session` handles the errors.
+    if service.crashes.is_looping() {
+        let _ = Box::pin(service.ensure_session()).await;
+    }
     on_change::watch_all(followers, env, &stop);
     if let Some(backups) = &config.backups {
         let next = backups.schedule.format_upcoming(env.clock.now());

@@ -44,6 +44,7 @@ use super::version_cache::VersionCache;
 use super::{BackupError, decide};
 use crate::backup::notifier::BackupNotifier;
 use crate::config::Config;
+use crate::health::crashes::CrashCounter;
 use crate::keys::identity_secret::StateMirror;
 use crate::state_dir::StateDir;
 use access::AccessState;
@@ -140,6 +141,9 @@ pub struct Engine {
     reported: Option<(SourceIssueCounts, Option<DetectedRollback>)>,
     /// Unreported findings that a later backup would not detect again.
     unreported: SourceIssueCounts,
+    pub(crate) crashes: Arc<CrashCounter>,
+    /// Whether the finding about crashes may be open. An agent with another directory may have raised it.
+    may_have_crash_finding: bool,
     loss: LossDetector,
     /// The current source settings, and those with which the last backups were made.
     tables: SourceConfigDigests,
@@ -193,6 +197,8 @@ impl Engine {
         Ok(Self {
             uploads,
             access: AccessState::load(&config.state_dir),
+            crashes: Arc::new(CrashCounter::load(&config.state_dir)),
+            may_have_crash_finding: false,
             backups: Arc::default(),
             config,
             env,
@@ -403,6 +409,10 @@ impl Engine {
         self.record_head().await;
         self.report(source_issues).await;
         self.check_for_loss(&backup, change).await;
+        // The source that kills the agent may be one that this backup has skipped.
+        if !is_partial {
+            self.clear_crashes().await;
+        }
         self.synced = true;
         settled?;
         Ok(backup)

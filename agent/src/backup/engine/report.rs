@@ -11,6 +11,7 @@ use super::Engine;
 use crate::backup::findings::{self, SourceIssueCounts};
 use crate::backup::findings_client::FindingsClient;
 use crate::backup::loss::{CommittedChange, LossCheck};
+use crate::health::findings::crashing;
 use crate::keys::notices::KeyNotice;
 
 /// The shortest time between two attempts to decide a loss.
@@ -77,6 +78,25 @@ impl Engine {
             Err(error) => {
                 tracing::warn!(%error, "cannot report a key change; retrying with the next backup")
             }
+        }
+    }
+
+    /// Reports a crash loop. Call it before any work that may kill this process too.
+    pub(super) async fn report_crashes(&mut self) {
+        if self.crashes.is_looping() {
+            self.may_have_crash_finding = true;
+            if let Err(error) = self.findings().send(vec![crashing()], Vec::new()).await {
+                tracing::warn!(%error, "cannot report findings");
+            }
+        }
+    }
+
+    /// Ends a crash loop. If its finding cannot be cleared, the next backup tries again.
+    pub(super) async fn clear_crashes(&mut self) {
+        self.crashes.reset();
+        if self.may_have_crash_finding {
+            let cleared = self.findings().send(Vec::new(), vec![crashing()]).await;
+            self.may_have_crash_finding = cleared.is_err();
         }
     }
 

@@ -160,6 +160,8 @@ impl Engine {
         self.status.cluster = Some(session.cluster);
         tracing::info!(epoch = self.status.epoch, "session_opened");
         self.session = Some(session);
+        self.may_have_crash_finding |= !response.without_findings;
+        self.report_crashes().await;
         Ok(response.head)
     }
 

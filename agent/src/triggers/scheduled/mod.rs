@@ -1,9 +1,9 @@
 //! Runs scheduled backups.
 //!
-//! Independently of the schedule, a source is also backed up once initially and after its
-//! configuration changes. Each cluster has a fixed offset within the configured jitter, so that the
-//! clusters of a fleet do not all start at once. Runs missed while the agent was down result in one
-//! catch-up backup.
+//! Independently of the schedule, a source is also backed up once initially, after its
+//! configuration changes, and after a crash loop. Each cluster has a fixed offset within the configured
+//! jitter, so that the clusters of a fleet do not all start at once. Runs missed while the agent was
+//! down result in one catch-up backup.
 
 pub(crate) mod missing_schedule;
 
@@ -89,7 +89,7 @@ async fn run_schedule(
         let now = env.clock.now();
         let is_first = !config.is_schedule_disabled
             && env.clock.elapsed_millis() >= first_from
-            && service.lacks_a_source();
+            && (service.lacks_a_source() || service.crashes.is_looping());
         let resumes = !config.is_schedule_disabled
             && env.clock.elapsed_millis() >= resume_from
             && service.assignment().needs_backup();

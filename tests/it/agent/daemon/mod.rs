@@ -2,6 +2,7 @@
 
 mod config;
 mod coordinators;
+mod crashes;
 mod duplicate;
 mod local_api;
 mod reload;
