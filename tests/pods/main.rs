@@ -1,7 +1,8 @@
 //! Installs the Helm charts in a real Kubernetes cluster, and uses them as an administrator would.
 //!
-//! Only `start_page`, `teams` and `volumes` run by default. "Helm charts" in docs/proof.md explains how to run the rest.
+//! Only `admin_recovery`, `start_page`, `teams` and `volumes` run by default. "Helm charts" in docs/proof.md explains how to run the rest.
 
+mod admin_recovery;
 mod agent;
 mod bucket;
 mod cluster;

@@ -6,7 +6,7 @@
 use std::path::Path;
 
 use backup::text::escape;
-use client::connection::bucket_history;
+use client::connection::{bucket_history, config};
 use client::fleet::lookup;
 use client::{Config, Error};
 use proto_types::{BackupId, Code};
@@ -33,21 +33,22 @@ pub(crate) async fn refine_error(
         Some(client) => lookup::with_cluster_names(client, error).await,
         None => error,
     };
-    // A failed handshake has no remedy. An SSO session may have expired while the command ran, or
+    // A failed handshake has no remedy. The certificate may have expired. An SSO session may also
     // have outlived its CA, because it is never renewed.
     if matches!(error.code(), Code::Unauthenticated | Code::WrongFleet)
         && client.is_some()
         && error.cli_remedy().is_none()
-        && let Ok(user) = context.session.user_dir().and_then(|it| Config::load(&it)?.user())
-        && user.is_sso()
+        && let Ok(saved) = context.session.user_dir().and_then(|it| Config::load(&it))
+        && let Ok(user) = saved.user()
     {
-        if error.code() == Code::WrongFleet {
+        if error.code() == Code::WrongFleet && user.is_sso() {
             return error.with_remedy(
                 "if the fleet's CA was rotated, log in again with `strongroom login --sso`",
             );
         }
-        if let Err(expired) = user.require_unexpired(context.log_now(), context.now.time_zone()) {
-            return error.with_remedy(expired.cli_remedy().unwrap_or_default());
+        if error.code() == Code::Unauthenticated && user.expires < context.log_now() {
+            let login = saved.recovery_login(&context.fleet_args());
+            return error.with_remedy(config::login_remedy(&user.name, user.role, login));
         }
     }
     if error.code() == Code::ClusterNotFound

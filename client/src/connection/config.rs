@@ -24,7 +24,7 @@ use proto::v1;
 use proto_types::{Code, LogTime, check_address, is_sso_user_name};
 use serde::{Deserialize, Serialize};
 
-use crate::connection::port_forward::PortForwardConfig;
+use crate::connection::port_forward::{PortForwardConfig, is_pod_address};
 use crate::datetime;
 use crate::error::{Error, Result, SSO_LOGIN_REMEDY};
 use crate::files::config;
@@ -145,20 +145,30 @@ impl UserIdentity {
         let what = if self.is_sso() { "SSO session" } else { "certificate" };
         let message = format!("your {what} expired on {}", datetime::local(self.expires, zone));
         Err(Error::new(Code::Unauthenticated, message)
-            .with_remedy(login_remedy(&self.name, self.role)))
+            .with_remedy(login_remedy(&self.name, self.role, None)))
     }
 }
 
-/// Returns the steps with which a user replaces a certificate that is no longer accepted.
-pub(crate) fn login_remedy(name: &str, role: Role) -> String {
+/// Returns the steps with which a user replaces a certificate that is no longer accepted. `login` is
+/// the result of [`Config::recovery_login`].
+pub fn login_remedy(name: &str, role: Role, login: Option<String>) -> String {
     if is_sso_user_name(name) {
         return SSO_LOGIN_REMEDY.to_owned();
     }
-    format!(
+    let ask = format!(
         "ask an admin for a token from `strongroom user add {name} --role {} --again`, then run \
          `strongroom login TOKEN`",
         role.as_str()
-    )
+    );
+    match login {
+        _ if role != Role::Admin => ask,
+        Some(login) => format!("{ask}. If no admin is left, run `{login}`"),
+        None => format!(
+            "{ask}. If no admin is left, run `strongroom login --namespace NAMESPACE --shares` for a \
+             Helm release, or `strongroom user recover {name} --config FILE --dir NEW_DIR --shares` on \
+             a coordinator's host"
+        ),
+    }
 }
 
 /// Replaces the list of coordinators in the `operator.toml` of `directory`.
@@ -202,6 +212,20 @@ impl Config {
             met: directory.join(DISCOVERED_COORDINATORS_FILE),
             port_forward: PortForwardConfig::load(directory)?,
         })
+    }
+
+    /// Returns the command that logs in with the shares, if the addresses identify a Helm release.
+    /// `args` select this directory.
+    pub fn recovery_login(&self, args: &[String]) -> Option<String> {
+        let mut labels = self.coordinators.iter().find(|it| is_pod_address(it))?.split('.');
+        let ((name, _), namespace) = (labels.next()?.rsplit_once('-')?, labels.next()?);
+        let mut words = vec!["strongroom", "login", "--namespace", namespace];
+        if name != "strongroom" {
+            words.extend(["--name", name]);
+        }
+        words.extend(self.port_forward.iter().flat_map(|it| ["--context", it.context.as_str()]));
+        words.extend(args.iter().map(String::as_str).chain(["--shares"]));
+        Some(words.into_iter().map(quoted).collect::<Vec<_>>().join(" "))
     }
 
     /// Reads the user's certificate.

@@ -1,5 +1,6 @@
 //! Connects to the fleet as a user, and keeps the user's certificate and trusted CA up to date.
 
+use std::fs::{File, TryLockError};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, Once, OnceLock, PoisonError};
@@ -51,6 +52,9 @@ pub(crate) type DecryptedFile = (Vec<u8>, Zeroizing<String>);
 
 /// Maximum time to wait for certificate renewal.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The age at which a certificate is renewed early, so that its user can stay away for most of its
+/// lifetime.
+const EARLY_RENEWAL_AGE_MS: u64 = 7 * 24 * 60 * 60 * 1000;
 /// Timeout for querying the fleet's CA. It is short because the fleet has just responded.
 const CA_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum age of a [`PrefetchedCa`] that replaces a query.
@@ -274,23 +278,20 @@ impl Session {
     /// designate.
     #[proto::boxed]
     pub async fn sync_authority(&self) -> Result<bool> {
-        self.sync_authority_with(None).await
+        Ok(self.sync_authority_with(None).await?.unwrap_or(false))
     }
 
-    /// Like [`Self::sync_authority`], but queries the fleet only without `prefetched`.
-    async fn sync_authority_with(&self, prefetched: Option<PrefetchedCa>) -> Result<bool> {
+    /// Like [`Self::sync_authority`], but queries the fleet only without `prefetched`. Returns
+    /// `None` if the fleet issues no certificates.
+    async fn sync_authority_with(&self, prefetched: Option<PrefetchedCa>) -> Result<Option<bool>> {
         let used = lock(&self.used).clone();
-        let Some(ActiveCredentials { files, tls, client, .. }) = used else { return Ok(false) };
+        let Some(ActiveCredentials { files, tls, client, .. }) = used else { return Ok(None) };
         let history = match prefetched {
             Some(prefetched) => prefetched.history,
             None => self.fetch_authorities(&client).await?,
         };
-        match history {
-            Some(ca_history) => {
-                Ok(renewal::follow_authority(&self.env, &files, &tls, &ca_history).await?)
-            }
-            None => Ok(false),
-        }
+        let Some(history) = history else { return Ok(None) };
+        Ok(Some(renewal::follow_authority(&self.env, &files, &tls, &history).await?))
     }
 
     /// Fetches the fleet's CAs, and saves the bucket's address from the same response.
@@ -315,8 +316,9 @@ impl Session {
         }
     }
 
-    /// Renews the certificate in use if two thirds of its lifetime have passed or the fleet's CA
-    /// has been rotated. A failure is only a warning, because the certificate is still valid. An SSO
+    /// Renews the certificate in use if it is seven days old, two thirds of its lifetime have passed,
+    /// or the fleet's CA has been rotated. The first case is silent, because the directory may be
+    /// read-only. Otherwise a failure is a warning, because the certificate is still valid. An SSO
     /// certificate is never renewed, but its trusted roots are updated.
     ///
     /// Call it after the last request. `has_answered` is whether the fleet responded to that.
@@ -328,30 +330,40 @@ impl Session {
             .filter(|it| now_ms.saturating_sub(it.received_ms) <= PREFETCHED_CA_AGE_MS_MAX);
         let looked = async {
             // If the fleet did not respond, do not wait for it again.
-            if has_answered { self.sync_authority_with(prefetched).await } else { Ok(false) }
+            if has_answered { self.sync_authority_with(prefetched).await } else { Ok(None) }
         };
-        let is_behind = match tokio::time::timeout(CA_CHECK_TIMEOUT, looked).await {
-            Ok(Ok(is_behind)) => is_behind,
+        let synced = match tokio::time::timeout(CA_CHECK_TIMEOUT, looked).await {
+            Ok(Ok(synced)) => synced,
             Ok(Err(error)) => {
                 self.observer.warn(&format!("cannot check for a new fleet CA: {error:#}"));
-                false
+                None
             }
             // The next session checks again.
-            Err(_) => false,
+            Err(_) => None,
         };
-        let used = self.used.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let is_due = |used: &ActiveCredentials| {
-            let is_old = used.tls.certificate_metadata().renewal_time() <= self.env.clock.now();
-            (is_behind || is_old) && !used.tls.identity().party.is_sso()
-        };
-        let Some(ActiveCredentials { files, tls, client, .. }) = used.filter(is_due) else {
+        let used = lock(&self.used).take().filter(|used| !used.tls.identity().party.is_sso());
+        let Some(ActiveCredentials { files, tls, client, .. }) = used else { return };
+        let (facts, now) = (tls.certificate_metadata(), self.env.clock.now());
+        let is_behind = synced == Some(true);
+        let is_due = is_behind || facts.renewal_time() <= now;
+        let is_early = synced.is_some() && facts.made.plus_millis(EARLY_RENEWAL_AGE_MS) <= now;
+        if !(is_due || is_early) || (!has_answered && facts.ends < now) {
             return;
-        };
+        }
+        // Concurrent commands could leave the certificate of one with the key of another.
+        let directory = files.key.parent().and_then(|path| File::open(path).ok());
+        if let Some(Err(TryLockError::WouldBlock)) = directory.as_ref().map(File::try_lock) {
+            return;
+        }
         let ask = |request| {
             let client = client.clone();
             async move { renewal::request_certificate(&client, request).await }
         };
         let renewing = renewal::renew_now(&self.env, &files, &tls, &ask);
+        if !is_due {
+            // Without a quorum, this must not delay every command.
+            return drop(tokio::time::timeout(CA_CHECK_TIMEOUT, renewing).await);
+        }
         match tokio::time::timeout(RENEWAL_TIMEOUT, renewing).await {
             Ok(Ok(())) => {
                 self.observer.note("your certificate was renewed");

@@ -55,7 +55,8 @@ pub async fn recover_admin(
         &coordinators,
         &*env.random,
     )?;
-    let admission = AdminAdmission { fleet, token: token.hash(), name: name.to_owned() };
+    let admission =
+        AdminAdmission { fleet, token: token.hash(), expires: None, name: name.to_owned() };
     let request = v1::CreateEnrolTokenRequest {
         write_id: Some(client.next_write_id()),
         token_hash: token.hash().to_vec().into(),

@@ -166,8 +166,8 @@ proto_types::finding_kinds! {
         "wipe the removed coordinators, which must never rejoin; add new ones until there are \
          three voters (`strongroom node token NEW_NAME --address HOST:PORT`); back up every cluster, \
          then clear this finding; see docs/operations/majority-lost.md";
-    /// Someone gained admin access with the recovery key and a coordinator's files. This is
-    /// expected only if one of your admins ran `strongroom user recover`.
+    /// Someone gained admin access with the recovery key and control of the coordinators. This is
+    /// expected only if one of your admins ran `strongroom login --shares` or `strongroom user recover`.
     ADMIN_RECOVERED = "admin-recovered", Critical, ByPerson,
         "if this was not authorized, run `strongroom user revoke NAME`, then rotate the CA \
          and the recovery key (`strongroom fleet authority rotate`, `strongroom key rotate --out \
@@ -281,9 +281,9 @@ proto_types::finding_kinds! {
     /// A certificate was not renewed automatically and is close to expiry. After it expires, its
     /// owner cannot authenticate: an agent cannot back up, and a coordinator is disconnected.
     CERTIFICATE_EXPIRES = "certificate-expires",
-        Warning or Critical "after it expires" or Info "for a user's certificate", ByItself,
-        "start the agent or coordinator that owns the certificate, so that it can renew it. If it \
-         is already running, check its log for warnings. If the certificate has already \
+        Warning or Critical "after it expires" or Info "for a user other than the last admin", ByItself,
+        "run any command as the user who owns the certificate, or start that agent or coordinator. If \
+         it is already running, check its log for warnings. If the certificate has already \
          expired, see docs/operations/certificates-ended.md";
     /// Two agents are running from copies of the same state directory. One backs up the cluster,
     /// and the other is blocked.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use coordinator_core::finding_kinds::CERTIFICATE_EXPIRES;
 use coordinator_core::{
     Command, FindingHandle, FindingScope, Outcome, PrincipalId, PrincipalRow, RecordCertificate,
-    State,
+    State, UserRole,
 };
 use proto::authority::CertificateTerms;
 use proto::env::Env;
@@ -119,6 +119,19 @@ pub(crate) fn expiry_finding_commands(state: &State, now: LogTime) -> Vec<Comman
     pending.take(FINDINGS_PER_ROUND_MAX).collect()
 }
 
+/// Returns whether no other admin without a cluster limit has a certificate that expires later. SSO
+/// admins do not count, because they cannot add users.
+fn is_last_admin(state: &State, party: &PrincipalId) -> bool {
+    let admins = state.principals().filter(|(id, row)| {
+        let PrincipalId::User(name) = id else { return false };
+        // Only the first admin can lack a role.
+        row.role.is_none_or(|role| role == UserRole::Admin)
+            && !proto_types::is_sso_user_name(name)
+            && state.cluster_limit(name).is_none()
+    });
+    admins.max_by_key(|(_, row)| row.ends).is_some_and(|(id, _)| id == party)
+}
+
 /// Returns the command that raises or clears one principal's finding, if it is out of date.
 fn finding(
     state: &State,
@@ -142,12 +155,25 @@ fn finding(
     }
     let is_over = now >= ends;
     let severity = match party {
+        // The warning is an advance notice, so it does not start after the expiry was reported.
+        PrincipalId::User(_) if is_over && open == Some(Severity::Info) => Severity::Info,
+        PrincipalId::User(_) if is_last_admin(state, party) => Severity::Warning,
         PrincipalId::User(_) => Severity::Info,
         PrincipalId::Agent(_) | PrincipalId::Coordinator(_) if is_over => Severity::Critical,
         PrincipalId::Agent(_) | PrincipalId::Coordinator(_) => Severity::Warning,
     };
     if open == Some(severity) {
         return None;
+    }
+    if matches!(party, PrincipalId::User(_)) && severity == Severity::Warning {
+        let ends = jiff::Timestamp::from_millisecond(ends.as_millis().cast_signed());
+        let message = format!(
+            "the last admin's certificate has not been renewed, so no admin can log in after {:.0}",
+            ends.unwrap_or(jiff::Timestamp::MAX)
+        );
+        let remedy = "run `strongroom status` as that user to renew the certificate. If it has \
+                      expired, follow docs/operations/admins-lost.md";
+        return Some(finding.raise_as(severity, message).with_remedy(remedy).into());
     }
     let who = match party {
         PrincipalId::Coordinator(_) => "this coordinator's certificate",
@@ -200,10 +226,40 @@ mod tests {
         let raised = expiry_finding_commands(&state, at(50));
         let [Command::RaiseFinding(finding)] = &raised[..] else { panic!("{raised:?}") };
         assert_eq!((&*finding.key.kind, &*finding.key.subject), ("certificate-expires", "ann"));
-        assert!(finding.message.contains("overdue"), "{}", finding.message);
+        assert!(finding.message.contains("last admin"), "{}", finding.message);
         run_at(&mut state, at(50), raised[0].clone());
         assert_eq!(expiry_finding_commands(&state, at(51)), []);
         run_at(&mut state, at(52), record(0, at(112)));
         assert!(matches!(expiry_finding_commands(&state, at(52))[..], [Command::ClearFinding(_)]));
+    }
+
+    #[test]
+    fn only_the_last_admin_gets_a_warning() {
+        let (mut state, begins) = initialized_state();
+        let day = |days: u64| begins.plus_millis(days * 86_400_000);
+        let renew = |state: &mut State, name: &str, days| {
+            let (party, ends) = (PrincipalId::User(name.to_owned()), day(days + 90));
+            let record = RecordCertificate { party, generation: 0, ends };
+            run_at(state, day(days), Command::RecordCertificate(record));
+        };
+        let severities = |state: &mut State, days| {
+            for command in expiry_finding_commands(state, day(days)) {
+                run_at(state, day(days), command);
+            }
+            state.findings().map(|(_, finding)| finding.severity).collect::<Vec<_>>()
+        };
+        renew(&mut state, "ann", 0);
+        renew(&mut state, "bob", 1);
+        assert_eq!(severities(&mut state, 74), [], "older clients renew only after day 60");
+        assert_eq!(severities(&mut state, 76), [Severity::Info, Severity::Warning]);
+        renew(&mut state, "ann", 77);
+        assert_eq!(severities(&mut state, 77), [Severity::Info]);
+        assert_eq!(severities(&mut state, 152), [Severity::Warning, Severity::Info]);
+        assert_eq!(severities(&mut state, 200), [Severity::Warning, Severity::Info]);
+
+        // An older leader has reported the expiry as information.
+        let finding = FindingHandle::new(&CERTIFICATE_EXPIRES, FindingScope::Fleet, "ann");
+        run_at(&mut state, day(200), finding.raise_as(Severity::Info, "expired".to_owned()).into());
+        assert_eq!(severities(&mut state, 201), [Severity::Info, Severity::Info]);
     }
 }

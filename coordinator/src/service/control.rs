@@ -9,9 +9,10 @@ use coordinator_core::{
 };
 use proto::authority::certificate_digest;
 use proto::{ApiError, v1};
-use proto_types::{Code, FleetId, KeyFingerprint};
+use proto_types::{AdminAdmission, Code, FleetId, KeyFingerprint};
 
 use super::{ServiceContext, members};
+use crate::audit::AuditContext;
 use crate::raft::core_request;
 use coordinator_policy::PolicyFile;
 
@@ -147,6 +148,17 @@ impl LocalControl {
         self.0.write(None, Command::CreateEnrollToken(Box::new(token))).await?;
         // The earlier token may have been used just before this one replaced it.
         Ok(self.facts().await?.first_admin != FirstAdminState::Claimed)
+    }
+
+    /// Registers a single-use admin token that the recovery key has authorized, and raises a
+    /// finding. The caller vouches that the admission comes from someone who controls the coordinators.
+    #[proto::boxed]
+    pub async fn admit_admin(
+        &self,
+        admission: &AdminAdmission,
+        signature: &[u8; 64],
+    ) -> Result<(), ApiError> {
+        AuditContext::scope(self.0.admit_admin(admission, signature)).await.0
     }
 
     /// Applies a policy file on behalf of `requester`, after running its tests. If it keeps fewer

@@ -1,9 +1,11 @@
 //! Tests of automatic certificate renewal, and of recovery from expired certificates.
 
+use std::time::Duration;
+
 use proto::authority::{PrivateKey, certificates_of};
 use proto::tls::TlsFiles;
-use proto_types::Code;
 use proto_types::env::{Clock, SystemClock, SystemRandom};
+use proto_types::{Code, LogTime};
 use tests::cli::Cli;
 use tests::wait::{until, until_true};
 use tests::{BootstrappedFleet, Runbook, text};
@@ -11,6 +13,9 @@ use tests::{BootstrappedFleet, Runbook, text};
 use crate::access::enroll::{
     EnrolledAgent, cluster_token, enroll_user, loopback, operate, user_tls,
 };
+use crate::advice::driver::recommended;
+
+const DAY_MS: u64 = 86_400_000;
 
 /// Certificates last only seconds here, so any client that still works must have renewed.
 #[tests::second_tier]
@@ -67,8 +72,8 @@ async fn renewal_of_all_certificates_needs_no_restart() {
     assert_eq!(actors.len(), 3, "{actors:?}");
 }
 
-/// Reissues a certificate with a lifetime of one second.
-fn reissue_short_lived(fleet: &BootstrappedFleet, files: &TlsFiles) {
+/// Replaces a certificate with one that was issued at `now`.
+fn reissue(fleet: &BootstrappedFleet, files: &TlsFiles, now: LogTime, life_ms: u64) {
     use proto::authority::{CertificateTerms, IntermediateCa};
     let host = &fleet.hosts[0];
     let authority = IntermediateCa::from_pem(
@@ -78,9 +83,7 @@ fn reissue_short_lived(fleet: &BootstrappedFleet, files: &TlsFiles) {
     let present = files.load().expect("certificates");
     let identity = present.identity().clone();
     let key = PrivateKey::generate().expect("a key");
-    let term =
-        CertificateTerms { generation: present.certificate_metadata().generation, life_ms: 1000 };
-    let now = SystemClock.now();
+    let term = CertificateTerms { generation: present.certificate_metadata().generation, life_ms };
     let certified = authority.and_then(|a| a.certify(&identity, &key, &term, now, &SystemRandom));
     std::fs::write(&files.certificate, certified.expect("certified").chain).expect("written");
     std::fs::write(&files.key, key.to_pem().as_bytes()).expect("written");
@@ -103,7 +106,7 @@ async fn certificates_expired_are_recovered_by_runbook() {
     let node = TlsFiles { ca: at("ca.pem"), certificate: at("node.pem"), key: at("node.key") };
     let all = [node, fleet.admin(), agent.tls(), user_tls(&ann)];
     for files in &all {
-        reissue_short_lived(&fleet, files);
+        reissue(&fleet, files, SystemClock.now(), 1000);
     }
     let ends = |files: &TlsFiles| files.load().expect("certificates").certificate_metadata().ends;
     let last = all.iter().map(ends).max().expect("four");
@@ -119,6 +122,8 @@ async fn certificates_expired_are_recovered_by_runbook() {
     until_true("the fleet serves", async || operate(&user_dir, &["status"]).await.exit == 0).await;
     let seen = page.run_in(&host, &variables).await;
     assert!(seen.contains("coordinator-1"), "{seen}");
+    let advice = ["`strongroom user add ann --role viewer --again`"];
+    operate(&ann, &["status"]).await.assert_refused("expired", Code::Unauthenticated, &advice);
     let token_of = |printed: &str| {
         let word = printed.split_whitespace().find(|word| word.starts_with("strongroom-enroll-"));
         word.expect("a token").to_owned()
@@ -155,4 +160,80 @@ async fn certificates_expired_are_recovered_by_runbook() {
     })
     .await;
     assert_eq!(done.json()["sequence"], 3);
+}
+
+#[tests::simulated]
+async fn renewal_of_a_user_starts_after_seven_days() {
+    let fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
+    let ann = enroll_user(&fleet, "ann", "viewer", &[]).await;
+    let files = user_tls(&ann);
+    let made = || files.load().expect("certificates").certificate_metadata().made;
+    let now = made();
+    // Returns whether a command renews a certificate of this age, and whether it warns.
+    let use_at_age = async |days: u64| {
+        reissue(&fleet, &files, now.minus_millis(days * DAY_MS), 90 * DAY_MS);
+        let output = operate(&ann, &["node", "list"]).await.success();
+        (made() >= now, output.stderr.contains("cannot renew"))
+    };
+    assert_eq!(use_at_age(6).await, (false, false));
+    assert_eq!(use_at_age(8).await, (true, false));
+
+    let other_command = std::fs::File::open(&ann).expect("a directory");
+    other_command.lock().expect("locked");
+    assert_eq!(use_at_age(8).await, (false, false));
+    other_command.unlock().expect("unlocked");
+
+    // Unlike a read-only directory, this also keeps root from writing the new key.
+    std::fs::create_dir(ann.join("operator.key.next")).expect("a directory");
+    assert_eq!(use_at_age(59).await, (false, false));
+    assert_eq!(use_at_age(61).await, (false, true));
+}
+
+#[tests::simulated(second_tier)]
+async fn renewal_overdue_warns_only_for_the_last_admin() {
+    let mut fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
+    let viewer = enroll_user(&fleet, "viewer", "viewer", &[]).await;
+    assert!(fleet.hosts[0].stop().await.success());
+    let config = fleet.hosts[0].directory().join("coordinator.toml");
+    let lifetime = "\n[certificates]\noperator_seconds = 300\n";
+    std::fs::write(&config, fleet.hosts[0].text("coordinator.toml") + lifetime).expect("written");
+    fleet.start_first_host().await;
+    let ann = enroll_user(&fleet, "ann", "admin", &[]).await;
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    let bob = enroll_user(&fleet, "bob", "admin", &[]).await;
+    enroll_user(&fleet, "limited", "admin", &["-l", "env=prod"]).await;
+    enroll_user(&fleet, "operator", "operator", &[]).await;
+    let _ = operate(&ann, &["user", "revoke", "admin"]).await.success();
+    let expiring = async |count: usize| {
+        until("the findings", async || {
+            let all = operate(&viewer, &["finding", "list"]).await.success().json();
+            let mut found = all.as_array().expect("a list").clone();
+            found.retain(|it| it["kind"] == "certificate-expires");
+            let is_complete = found.len() == count;
+            found.retain(|it| it["severity"] != "info");
+            is_complete.then_some(found)
+        })
+        .await
+    };
+    tokio::time::sleep(Duration::from_secs(235)).await;
+    assert!(expiring(0).await.is_empty());
+    let [warning] = &expiring(4).await[..] else { panic!("expected one warning") };
+    assert_eq!((&warning["subject"], &warning["severity"]), (&"bob".into(), &"warning".into()));
+    let command = recommended(warning["remedy"].as_str().expect("a remedy"), "status");
+    let _ = operate(&bob, &command.split(' ').skip(1).collect::<Vec<_>>()).await.success();
+    assert!(expiring(3).await.is_empty());
+
+    // An admin who stays away anyway is told how to get back in.
+    tokio::time::sleep(Duration::from_secs(305)).await;
+    let (new, key) = (fleet.directory().join("new"), fleet.directory().join("keys/recovery.key"));
+    let help = operate(&bob, &["status"]).await.error().1;
+    let command = recommended(&help, "user recover");
+    let words = command.split(' ').skip(1).flat_map(|word| match word {
+        "FILE" => vec![text(&config)],
+        "NEW_DIR" => vec![text(&new)],
+        "--shares" => vec!["--recovery-key", text(&key)],
+        word => vec![word],
+    });
+    let _ = fleet.hosts[0].run(&words.collect::<Vec<_>>()).await.success();
+    assert_eq!(operate(&new, &["login"]).await.success().json()["name"], "bob");
 }

@@ -448,6 +448,8 @@ async fn operations_shares_recover_lost_admin_access() {
     assert!(!new.join("operator.toml").exists());
 
     let mut page = Runbook::for_new_hosts(&fleet.directory().join("runbook"), "admins-lost.md");
+    // The tests with pods run the steps for Helm.
+    drop(page.split(3));
     let variables = [
         ("ADMIN", "admin"),
         ("USER_DIR", text(&new)),

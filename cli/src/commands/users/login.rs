@@ -47,7 +47,8 @@ pub struct LoginArgs {
     /// Read the token from a file, which keeps it out of the process list
     #[arg(long, value_name = "FILE", conflicts_with_all = ["namespace", "name"])]
     token_file: Option<PathBuf>,
-    /// Become the first admin of the Helm release in this namespace
+    /// Become the first admin of the Helm release in this namespace. With the shares, also recover
+    /// admin access if your login is lost or has expired
     #[arg(short, long, value_name = "NAMESPACE")]
     namespace: Option<String>,
     /// Name of the release's StatefulSet [default: strongroom]
@@ -120,7 +121,16 @@ pub(crate) async fn run(arguments: LoginArgs, context: &Context) -> Result<()> {
         default_kubeconfig: std::env::var_os("KUBECONFIG").map(PathBuf::from),
         context: arguments.context,
     };
-    let login = login::login(&context.session, &options).await?;
+    let login = login::login_or_recover(&context.session, &options, recovery.as_ref()).await?;
+    if login.admin_recovered {
+        let flags = context.fleet_args().into_iter().map(|it| format!(" {}", shell::quoted(&it)));
+        let (flags, name) = (flags.collect::<String>(), plain(&login.name));
+        context.screen.warn(&format!(
+            "recovering admin access raised a critical finding. Inform the other admins, revoke lost \
+             logins (docs/operations/admins-lost.md), and run `strongroom finding clear --kind \
+             admin-recovered --subject {name}{flags}`"
+        ));
+    }
     let mut output = LoginOutput { login, signers: None, missing: None };
     if let Some(holder) = &holder {
         let encrypted = context.session.encrypt_personal_key(holder, prompt::passphrase);

@@ -190,15 +190,15 @@ impl HelmRelease {
         );
         Error::new(Code::PermissionDenied, message).with_remedy(
             "ask an admin for a token from `strongroom user add NAME --role ROLE`, then run \
-             `strongroom login TOKEN`. If no admin is left, follow docs/operations/admins-lost.md",
+             `strongroom login TOKEN`. If no admin is left, repeat this command with --shares",
         )
     }
 
     pub(super) fn timeout_error(&self) -> Error {
         let Self { name, namespace, location, .. } = self;
         let message = format!(
-            "the coordinators did not write a valid login token to Secret {name}-bootstrap in \
-             {location} within a minute"
+            "the coordinators did not offer a login through Secret {name}-bootstrap in {location} \
+             within a minute"
         );
         Error::new(Code::Unavailable, message).with_remedy(format!(
             "check `kubectl get pods -n {namespace}` and `kubectl logs -n {namespace} {name}-0`, \

@@ -3,6 +3,7 @@
 //! Every step can be repeated after an interruption. Working credentials are never replaced, except
 //! that an SSO login replaces the previous one.
 
+pub(crate) mod admission;
 pub(crate) mod helm_chart;
 pub(crate) mod helm_release;
 pub mod sso;
@@ -22,8 +23,8 @@ use source_kubernetes::KubeConnection;
 
 use self::helm_release::{BootstrapState, HelmRelease};
 use self::sso::{SsoOptions, SsoSessionView};
-use crate::access::enrollment;
 use crate::access::tokens::enroll::{EnrollToken, TokenKind};
+use crate::access::{LoadedRecoveryKey, enrollment};
 use crate::connection::config;
 use crate::connection::port_forward::{self, PortForwardConfig, is_pod_address};
 use crate::connection::user_files::PENDING_TOKEN;
@@ -31,7 +32,7 @@ use crate::files::keys;
 use crate::files::staging::StagingDir;
 use crate::{Client, Config, Error, Result, Session};
 
-/// How long to wait for the leader to write the first admin's token.
+/// How long to wait for the leader to write to the bootstrap Secret.
 const TOKEN_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for checking the permission to forward ports.
@@ -74,6 +75,8 @@ pub struct LoginView {
     pub port_forward: Option<PortForwardConfig>,
     /// Whether the directory already had working credentials, so that no token was used.
     pub already_logged_in: bool,
+    /// Whether the recovery key authorized this login, which raises the finding `admin-recovered`.
+    pub admin_recovered: bool,
     /// The session that an SSO login has started.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sso: Option<SsoSessionView>,
@@ -86,6 +89,16 @@ pub struct LoginView {
 /// token was already used or a Kubernetes permission is missing.
 #[proto::boxed]
 pub async fn login(session: &Session, options: &LoginOptions) -> Result<LoginView> {
+    login_or_recover(session, options, None).await
+}
+
+/// Like [`login`]. If no login to a Helm release works, `recovery` authorizes a new admin certificate.
+#[proto::boxed]
+pub async fn login_or_recover(
+    session: &Session,
+    options: &LoginOptions,
+    recovery: Option<&LoadedRecoveryKey>,
+) -> Result<LoginView> {
     let directory = session.user_dir()?;
     StagingDir::recover(&directory, config::FILE)?;
     let exists = directory.join(config::FILE).exists();
@@ -96,7 +109,7 @@ pub async fn login(session: &Session, options: &LoginOptions) -> Result<LoginVie
             login.port_forward = PortForwardConfig::resolve(&options.connection())?;
             let release =
                 HelmRelease::connect(login.port_forward.as_ref(), namespace, name).await?;
-            login.with_release(&release, existing.as_ref()).await?
+            login.with_release(&release, existing.as_ref(), recovery).await?
         }
         (LoginMethod::Token(token), _) => {
             if token.kind != TokenKind::Operator {
@@ -241,6 +254,7 @@ impl Login<'_> {
         &self,
         release: &HelmRelease,
         existing: Option<&ExistingLogin>,
+        recovery: Option<&LoadedRecoveryKey>,
     ) -> Result<LoginView> {
         let clock = &self.session.env().clock;
         let started = clock.elapsed_millis();
@@ -250,7 +264,15 @@ impl Login<'_> {
                 && let Some(fleet) = release.fleet().await?
             {
                 self.require_fleet(existing, fleet)?;
-                return self.verify(existing).await;
+                return match (self.verify(existing).await, recovery) {
+                    // The certificate has expired or was revoked, or its CA was retired.
+                    (Err(error), Some(recovery))
+                        if matches!(error.code(), Code::Unauthenticated | Code::WrongFleet) =>
+                    {
+                        self.with_admission(release, recovery, Some(existing)).await
+                    }
+                    (verified, _) => verified,
+                };
             }
             let state = release.bootstrap_state().await?;
             let is_used = matches!(state, BootstrapState::Used);
@@ -278,7 +300,8 @@ impl Login<'_> {
                 }
             }
             if is_used {
-                return Err(release.token_used_error());
+                let recovery = recovery.ok_or_else(|| release.token_used_error())?;
+                return self.with_admission(release, recovery, existing).await;
             }
             if is_late {
                 return Err(release.timeout_error());
@@ -363,6 +386,7 @@ impl Login<'_> {
             operator_dir: enrolled.operator_dir,
             port_forward: None,
             already_logged_in: false,
+            admin_recovered: false,
             sso: None,
         })
     }
@@ -385,7 +409,7 @@ impl Login<'_> {
         };
         let status = self.connect(existing.config.clone())?.brief_status(true).await;
         let status = status.map_err(|error| match error.code() {
-            Code::Unauthenticated => error.with_remedy(config::login_remedy(name, *role)),
+            Code::Unauthenticated => error.with_remedy(config::login_remedy(name, *role, None)),
             _ => error,
         })?;
         Ok(LoginView {
@@ -396,6 +420,7 @@ impl Login<'_> {
             operator_dir: self.directory.clone(),
             port_forward: None,
             already_logged_in: true,
+            admin_recovered: false,
             sso: None,
         })
     }

@@ -1,5 +1,5 @@
 //! The tasks of a running coordinator pod. Every pod records the fleet ID. The leader also admits
-//! pods, offers the first admin's token, and applies the policy file from the Helm values.
+//! pods and recovered admins, offers the first admin's token, and applies the policy file from the Helm values.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -16,6 +16,7 @@ use super::objects::{
     APPLIED_POLICY, FLEET_ID, JOIN_PREFIX, LOGIN, LOGIN_USED, REQUESTED, ReleaseObjects,
     STILL_MEMBER,
 };
+use crate::access::login::admission::{ADMISSION_PREFIX, AdmissionEntry};
 use crate::access::login::helm_chart::Entries;
 use crate::access::tokens::enroll::{EnrollToken, TokenKind};
 use crate::access::tokens::join::JoinToken;
@@ -140,7 +141,27 @@ impl Supervisor<'_> {
             facts => facts?,
         };
         let admitted = self.admit_pods(&bootstrap, &facts).await;
-        self.offer_login(&bootstrap, &facts).await.and(admitted)
+        let recovered = self.admit_admins(&bootstrap, &facts).await;
+        self.offer_login(&bootstrap, &facts).await.and(admitted).and(recovered)
+    }
+
+    /// Responds to each request of `login --shares`.
+    async fn admit_admins(&self, bootstrap: &Entries, facts: &FleetFacts) -> Result<()> {
+        for (key, value) in bootstrap.iter().filter(|(key, _)| key.starts_with(ADMISSION_PREFIX)) {
+            let request = AdmissionEntry::parse_request(value, facts.id);
+            let Some((admission, signature)) = request else { continue };
+            let response = match self.control.admit_admin(&admission, &signature).await {
+                Ok(()) => AdmissionEntry::Granted { root: hex::encode(facts.root) },
+                Err(error) if error.is_retryable() => return Err(error.into()),
+                Err(error) => {
+                    tracing::warn!(event = "admission_refused", %error, "refused to recover an admin");
+                    let (code, message) = (error.code().to_string(), error.message().to_owned());
+                    AdmissionEntry::Refused { code, message }
+                }
+            };
+            self.objects.set_bootstrap(key, Some(&response.to_text())).await?;
+        }
+        Ok(())
     }
 
     /// Responds to each replica's request to join. A pod is not admitted while its name belongs to a

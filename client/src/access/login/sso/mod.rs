@@ -181,6 +181,7 @@ impl Login<'_> {
             operator_dir: self.directory.clone(),
             port_forward: None,
             already_logged_in: false,
+            admin_recovered: false,
             sso: Some(SsoSessionView {
                 identity: response.identity,
                 expires: format_millis(response.ends_ms),
