@@ -331,7 +331,9 @@ async fn vault_with_auto_unseal_is_complete_and_restorable() {
     let about = item(&show(&agent, backup).await, "")["about"].to_string();
     assert!(about.contains("transit seal") && about.contains("not checked"), "{about}");
     let (id, files) = (format!("{}@{backup}", agent.cluster), agent.directory().join("files"));
-    run_with_kek(&agent, &["restore", "--point", &id, "--to", text(&files)]).await.success();
+    let restored = run_with_kek(&agent, &["restore", "--point", &id, "--to", text(&files)]).await;
+    let warnings = restored.success().json()["warnings"].to_string();
+    assert!(warnings.contains("keys.json") && warnings.contains("root token"), "{warnings}");
     let stored = std::fs::read(files.join("keys.json")).expect("the backup has keys");
     let stored: Value = serde_json::from_slice(&stored).expect("JSON");
     for field in ["unseal_keys_hex", "recovery_keys_hex", "root_token"] {

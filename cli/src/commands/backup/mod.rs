@@ -43,7 +43,7 @@ pub enum BackupCommand {
     /// Check that backups are intact
     ///
     /// Downloads the backup's encrypted data and checks its checksums and signatures. If you
-    /// pass the cluster key or recovery key, the data is also decrypted. With --all or -l, a
+    /// pass --decrypt or a key, the data is also decrypted. With --all or -l, a
     /// failure does not stop the remaining checks. The exit code is 6 if any of those backups is
     /// damaged or could not be checked.
     Verify(verify::VerifyArgs),

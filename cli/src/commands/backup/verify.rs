@@ -23,7 +23,9 @@ use crate::output::{TextTable, count};
 #[command(after_help = "Examples:
   # Check the checksums and signatures of the newest backup of every cluster
   strongroom backup verify --all
-  # Also check that a backup decrypts
+  # Also check that your personal key decrypts a backup
+  strongroom backup verify harbour --decrypt
+  # Check that a saved cluster key decrypts it
   strongroom backup verify harbour@12 --kek kek.key
   # Check and decrypt the newest production backups with the recovery key
   strongroom backup verify -l env=prod --shares")]
@@ -35,6 +37,9 @@ pub struct VerifyArgs {
     all: bool,
     #[command(flatten)]
     selector: SelectorArgs,
+    /// Also decrypt the data in memory, with your personal key unless you pass another key
+    #[arg(long)]
+    decrypt: bool,
     #[command(flatten)]
     keys: SeveralKeyArgs,
     #[command(flatten, next_help_heading = "Vault auto-unseal")]
@@ -53,9 +58,9 @@ pub(super) async fn run(arguments: &VerifyArgs, context: &Context) -> Result<()>
     })?;
     let context = &context.reading(arguments.which.bucket()).await?;
     // A seal key is of no use without a key to the backup.
-    let keys = match arguments.seal.flags().first() {
-        Some(_) => arguments.keys.read(context)?,
-        None => arguments.keys.read_optional(context)?,
+    let keys = match arguments.decrypt || !arguments.seal.flags().is_empty() {
+        true => arguments.keys.read(context)?,
+        false => arguments.keys.read_optional(context)?,
     };
     let Some(location) = location else {
         verify_clusters(&selector, &keys, context).await?;
@@ -103,7 +108,7 @@ async fn verify_clusters(selector: &Selector, keys: &[BackupKey], context: &Cont
     Ok(())
 }
 
-const NOT_DECRYPTED: &str = "not decrypted; pass --kek or the recovery key to check decryption";
+const NOT_DECRYPTED: &str = "not decrypted; pass --decrypt or a key to check decryption";
 
 fn size(view: &VerifyView) -> ByteCount {
     ByteCount::new(view.report.bundles.iter().map(|bundle| bundle.bytes).sum())

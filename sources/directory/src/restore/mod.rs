@@ -31,6 +31,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use bundle::{Item, ItemKind, Manifest};
 
+use backup::history::item_comparison::is_key;
 use backup::opened::OpenedBackup;
 use backup::progress::{Phase, ProgressEvent};
 use backup::restore::{
@@ -54,6 +55,8 @@ use written_digests::WrittenDigests;
 
 /// With more items, a second thread compares half of them.
 const ITEMS_PER_THREAD_MIN: usize = 1000;
+/// Maximum number of key files that a warning names.
+const KEYS_NAMED_MAX: usize = 8;
 
 /// A directory to restore into. It is created if it does not exist. If the backup has several
 /// sources, each gets its own subdirectory, unless only one of them is restored here.
@@ -83,7 +86,7 @@ impl RestoreTarget for DirectoryTarget {
     ) -> RestoreStep<'a, Box<dyn TargetRestore + 'a>> {
         Box::pin(async move {
             let mut files = self.plan_files(backup, &request).await?;
-            files.warnings.extend(files.secrets_warning());
+            files.warnings.extend(files.plaintext_warnings());
             Ok(Box::new(files) as Box<dyn TargetRestore>)
         })
     }
@@ -165,19 +168,36 @@ impl DirectoryTarget {
 }
 
 impl DirectoryRestore<'_> {
-    /// Returns a warning if the plan writes Kubernetes Secrets, which users do not expect in files.
-    fn secrets_warning(&self) -> Option<String> {
-        let written = self.plan.items.iter().filter(|planned| {
+    /// Returns warnings if the plan writes Kubernetes Secrets or keys, which users do not expect in
+    /// files.
+    fn plaintext_warnings(&self) -> Vec<String> {
+        let (mut secrets, mut keys, mut warnings) = (0, Vec::new(), Vec::new());
+        for planned in &self.plan.items {
             let item = &self.backup.manifest().items[planned.index];
-            matches!(planned.action, RestoreAction::Create | RestoreAction::Overwrite)
-                && item.kind == ItemKind::Object
-                && diff::is_secret(item)
-        });
-        let number = written.count() as u64;
-        (number > 0).then(|| {
-            let secrets = count(number, "Secret");
-            format!("the files include {secrets} without encryption; delete them after use")
-        })
+            if !matches!(planned.action, RestoreAction::Create | RestoreAction::Overwrite) {
+                continue;
+            } else if item.kind == ItemKind::Object {
+                secrets += u64::from(diff::is_secret(item));
+            } else if is_key(item) {
+                keys.push(String::from_utf8_lossy(&planned.path));
+            }
+        }
+        if secrets > 0 {
+            let secrets = count(secrets, "Secret");
+            warnings.push(format!(
+                "the files include {secrets} without encryption; delete them after use"
+            ));
+        }
+        if !keys.is_empty() {
+            let more = if keys.len() > KEYS_NAMED_MAX { ", ..." } else { "" };
+            warnings.push(format!(
+                "the files include {} without encryption ({}{more}). Such files have credentials, \
+                 for example Vault's root token and unseal keys; delete any that you do not need",
+                count(keys.len() as u64, "key file"),
+                escape::plain(&keys[..keys.len().min(KEYS_NAMED_MAX)].join(", "))
+            ));
+        }
+        warnings
     }
 }
 
