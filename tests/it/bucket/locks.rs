@@ -23,6 +23,54 @@ fn documented_policy(count: usize) -> Value {
 }
 
 #[tests::second_tier(flavor = "multi_thread", worker_threads = 1)]
+async fn documented_credentials_cannot_erase_versions() {
+    let directory = tempfile::tempdir().unwrap();
+    let s3 = match S3::minio(directory.path()) {
+        Ok(s3) => s3,
+        Err(reason) => return skip("documented_credentials_cannot_erase_versions", &reason),
+    };
+    // This leaves the bucket as `mc mb --with-lock` creates it.
+    s3.minio_client(&["retention", "clear", "--default", "store/vault"]);
+    s3.allow(&documented_policy(1));
+    let fleet = fleet_with_more(&s3, "").await;
+    let cli = fleet.admin_cli();
+    cli.json(&["fleet", "bundles", "--to", "bucket"]).await;
+    wait_for_bundle_status(&fleet, "settled", |it| is_settled(it, "bucket")).await;
+    let mut harbour = RawCluster::register(&fleet, "harbour").await;
+    harbour.backup(&fleet.address(1), &[TestFileContent::file("a", b"old")]).await;
+    cli.json(&["node", "scrub"]).await;
+    let findings = cli.json(&["finding", "list"]).await;
+    assert!(!findings.to_string().contains("bucket-"), "{findings}");
+
+    let variables = std::collections::BTreeMap::from_iter(s3.variables());
+    let (key, secret) = (&variables["AWS_ACCESS_KEY_ID"], &variables["AWS_SECRET_ACCESS_KEY"]);
+    let is_allowed = |arguments: &[&str]| {
+        let program = tests::servers::s3::minio_program().unwrap().with_file_name("mc");
+        let mut mc = std::process::Command::new(program);
+        mc.env("MC_HOST_store", format!("http://{key}:{secret}@{}", s3.minio_address()));
+        mc.arg("--config-dir").arg(directory.path().join("mc")).args(arguments);
+        mc.output().unwrap().status.success()
+    };
+    let name = objects(&s3).remove(0);
+    let (object, content) = (format!("store/vault/{name}"), s3.read(&name));
+    let stored: Value = serde_json::from_str(&s3.minio_client(&["stat", &object])).unwrap();
+    let version = stored["versionID"].as_str().unwrap();
+    for arguments in [
+        &["rm", "--version-id", version, &object][..],
+        &["rm", "--force", "--purge", &object],
+        &["version", "suspend", "store/vault"],
+    ] {
+        assert!(!is_allowed(arguments), "{arguments:?}");
+    }
+    // The owner can undo an ordinary delete, and no lock keeps the owner from erasing the version.
+    s3.remove(&name);
+    s3.minio_client(&["undo", &object]);
+    assert_eq!(s3.read(&name), content);
+    assert!(is_allowed(&["stat", &object]), "the account itself works");
+    s3.minio_client(&["rm", "--version-id", version, &object]);
+}
+
+#[tests::second_tier(flavor = "multi_thread", worker_threads = 1)]
 async fn bucket_of_minio_keeps_needed_objects_locked() {
     let directory = tempfile::tempdir().unwrap();
     let s3 = match S3::minio(directory.path()) {
