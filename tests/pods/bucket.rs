@@ -39,6 +39,20 @@ impl Minio {
         Some(Self { address, mc, _server: server })
     }
 
+    /// Creates the account `strongroom:password`, with the policy of the manual.
+    pub(crate) fn add_documented_account(&self, scenario: &Scenario) {
+        let policy = include_str!("../../docs/buckets.md").split("```json").nth(1);
+        let policy = policy.and_then(|it| it.split("```").next()).expect("a policy");
+        scenario
+            .write("policy.json", policy.replace("BUCKET", "fleet").replace("PREFIX", "backups"));
+        scenario.run(&format!(
+            "{0} admin policy create store strongroom policy.json
+             {0} admin user add store strongroom password
+             {0} admin policy attach store strongroom --user strongroom",
+            self.mc
+        ));
+    }
+
     /// Returns `script` with the server's address and credentials in its environment.
     pub(crate) fn with_credentials(&self, script: &str) -> String {
         format!(
@@ -81,6 +95,10 @@ fn fleet_recovers_from_its_bucket_after_losing_all_volumes() {
     scenario.run(&format!("strongroom login {token} --user-dir alice"));
     scenario.run("strongroom user revoke alice");
 
+    let paste = "cat keys/share-{1,2,3}-of-5.txt |";
+    let login = scenario.json(&format!("{paste} strongroom login -n strongroom --shares"));
+    let stored = crate::fleet::text(&login["recovery_command"]);
+
     // The release and its fleet ConfigMap survive the volumes.
     scenario.run(
         "kubectl -n strongroom scale statefulset strongroom --replicas 0
@@ -95,7 +113,11 @@ fn fleet_recovers_from_its_bucket_after_losing_all_volumes() {
     let recover = guide_script(&scenario, "Recovering from the loss of all volumes");
     let recover =
         minio.with_credentials(&format!("{} --old-fleet-is-off --yes", recover.trim_end()));
-    scenario.run(&recover);
+    // The command that `login` printed needs nothing from the admin's machine.
+    scenario
+        .run(&minio.with_credentials(&format!(
+            "{paste} {stored} --user-dir new --old-fleet-is-off --yes"
+        )));
     let voters = scenario.voters();
     assert_eq!(voters.len(), 3);
     scenario.run(&recover);
@@ -198,6 +220,7 @@ fn guide_script(scenario: &Scenario, heading: &str) -> String {
     let guide = guide
         .replace("--shares", &shares.collect::<Vec<_>>().join(" "))
         .replace("--set-file", &image)
+        .replace("=recovery.pub", "=keys/recovery.pub")
         .replace("  storageClassName: fast\n", "")
         .replace("image: busybox", &format!("image: {}", scenario.cluster().pause_image()));
     if let Some((_, manifest)) = guide.split_once("```yaml\n") {

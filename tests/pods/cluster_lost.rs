@@ -100,7 +100,7 @@ fn destroyed_cluster_is_recovered_from_the_bucket() {
     assert!(restored.contains(&advice), "{restored}");
 
     let mut examples = include_str!("../../docs/operations/cluster-lost.md").split("```bash\n");
-    let reinstall = examples.find(|it| it.starts_with("strongroom open")).expect("an example");
+    let reinstall = examples.find(|it| it.contains("; strongroom open")).expect("an example");
     enter(reinstall.split("```").next().expect("its end"));
     let (_running, recovered) = start_recovery(&scenario, &minio, &recover);
     assert_eq!(scenario.voters().len(), 3);

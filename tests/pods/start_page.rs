@@ -8,7 +8,7 @@ use tests::host::binary::workspace;
 
 use crate::bucket::{BUCKET_URL, Minio};
 use crate::fleet::text;
-use crate::scenario::Scenario;
+use crate::scenario::{Scenario, or_skip};
 
 /// Creates the application that the guide restores.
 pub(crate) fn create_shop(scenario: &Scenario) {
@@ -51,20 +51,43 @@ pub(crate) fn assert_shop_runs(scenario: &Scenario) {
     assert_eq!(scenario.run(password), "original");
 }
 
-/// Returns the guide's command blocks, with the image and the bucket of the test. Creates the keys
-/// of the share holders, as default identities.
+/// Prints three of the shares that [`save_shares`] has saved.
+const PASTE: &str =
+    "for n in 1 2 3; do age -d -i .config/age/keys.txt keys/share-$n-of-5.age; done";
+const WITH_PASSPHRASE: &str = "export STRONGROOM_PASSPHRASE=horse";
+
+/// Returns a script that runs `key init` in a terminal, and saves the shares that it prints. The
+/// password manager is a set of files that a default identity decrypts.
+fn save_shares(create_key: &str) -> String {
+    format!(
+        r#"mkdir -p .config/age keys; age-keygen -o .config/age/keys.txt
+           script -qec '{create_key}' /dev/null | tr -d '\r' | grep srshare1 | nl | while read -r n share; do
+               echo "$share" | age -e -i .config/age/keys.txt -o keys/share-$n-of-5.age
+           done
+        "#
+    )
+}
+
+/// Returns the guide's command blocks from step 1, as scripts that need no terminal. The personal key
+/// gets no passphrase.
 pub(crate) fn guide_blocks(scenario: &Scenario, minio: &Minio) -> Vec<String> {
-    scenario.run(
-        "mkdir -p .config/age
-         for holder in alice bob carol dave erin; do
-             age-keygen | tee -a .config/age/keys.txt | age-keygen -y > $holder.pub
-         done",
-    );
+    let script = |block: String| match block {
+        _ if block.contains("key init") => save_shares(&block),
+        _ if block.contains("--shares") => format!("{PASTE} | {block}"),
+        _ => block,
+    };
+    page_blocks(scenario, minio).into_iter().skip(1).map(script).collect()
+}
+
+/// Returns the guide's command blocks, with the image and the bucket of the test.
+fn page_blocks(scenario: &Scenario, minio: &Minio) -> Vec<String> {
     let page = std::fs::read_to_string(workspace().join("docs/start.md")).expect("a page");
     let image = scenario.cluster().image.values();
     let page = page
         .replace("image.repository=registry.example.com/strongroom", &image)
         .replace("s3://BUCKET/PREFIX", BUCKET_URL)
+        .replace("--bucket BUCKET", "--bucket fleet")
+        .replace("PREFIX/", "backups/")
         .replace(
             "bucket.region=REGION",
             &format!("bucket.endpoint=http://{},bucket.allow_http=true", minio.address),
@@ -78,10 +101,20 @@ pub(crate) fn guide_blocks(scenario: &Scenario, minio: &Minio) -> Vec<String> {
 fn start_page_works_verbatim() {
     let Some(scenario) = Scenario::start() else { return };
     let Some(minio) = Minio::start(&scenario) else { return };
-    let with_credentials = |script: &str| scenario.run(&minio.with_credentials(script));
+    let Some(aws) = or_skip(tests::servers::peers::server("aws", "2.36.47")) else { return };
+    let as_account = |account: &str, script: &str| {
+        minio.with_credentials(&format!(
+            "export PATH=$PATH:{} AWS_REGION=us-east-1 AWS_EC2_METADATA_DISABLED=true
+             {WITH_PASSPHRASE} AWS_ACCESS_KEY_ID={account}\n{script}",
+            aws.parent().expect("a directory").display()
+        ))
+    };
+    let with_credentials = |script: &str| scenario.run(&as_account("strongroom", script));
+    let with_passphrase = |script: &str| scenario.run(&format!("{WITH_PASSPHRASE}\n{script}"));
     create_shop(&scenario);
-    let blocks = guide_blocks(&scenario, &minio);
+    let blocks = page_blocks(&scenario, &minio);
     let [
+        prepare_bucket,
         create_key,
         secret,
         install,
@@ -97,16 +130,32 @@ fn start_page_works_verbatim() {
         panic!("docs/start.md has other command blocks than this test runs: {blocks:#?}");
     };
 
+    let versioning = format!("{prepare_bucket}aws s3api get-bucket-versioning --bucket fleet");
+    assert!(scenario.run(&as_account("tester", &versioning)).contains("Enabled"));
+    minio.add_documented_account(&scenario);
+    let suspend = as_account("strongroom", &prepare_bucket.replacen("Enabled", "Suspended", 1));
+    assert!(scenario.attempt(&suspend).stderr.contains("AccessDenied"));
     with_credentials(secret);
     let started = Instant::now();
-    for block in [create_key, install, log_in, protect] {
-        scenario.run(block);
-    }
+    scenario.run(&save_shares(create_key));
+    scenario.run(install);
+    let shown = scenario.run(&format!(
+        r#": > login.log
+           await() {{ until grep -qE "$1|Script done" login.log; do sleep 0.2; done; }}
+           {{ await 'share 1'; {PASTE}
+              await 'empty for none'; echo horse; await 'repeat it'; echo horse; await 'Script done'
+           }} | NO_COLOR=1 script -qfec '{log_in}' login.log"#
+    ));
+    let is_advice = |line: &str| line.contains("--ca-fingerprint") && line.contains(BUCKET_URL);
+    assert!(shown.lines().any(is_advice) && !shown.contains("warning"), "{shown}");
+    scenario.run(protect);
     scenario.await_backup_after(0);
     scenario.report(&format!("first complete backup after {:.0?}", started.elapsed()));
     assert_eq!(scenario.voters().len(), 3);
     assert!(scenario.run(status).contains("harbour@"));
-    scenario.run(grant);
+    with_passphrase(grant);
+    let plain = scenario.attempt("grep -rlE 'srshare1|strongroom-personal-key-v' .");
+    assert_eq!(plain.stdout, "", "these files have a share or a personal key in plain text");
 
     // The backup history must outlive the agent's pod.
     scenario.run(
@@ -119,7 +168,7 @@ fn start_page_works_verbatim() {
     let [restore, from_bucket] =
         &[restore, from_bucket].map(|block| block.replace("14:05", &text(&later["committed"])));
     scenario.run("kubectl delete namespace shop");
-    scenario.run(restore);
+    with_passphrase(restore);
     assert_shop_runs(&scenario);
     scenario.run("kubectl -n shop delete secret db");
     with_credentials(from_bucket);
@@ -140,7 +189,8 @@ fn restore_as_limited_user(scenario: &Scenario, blocks: &[String], restore: &str
     let invitation = scenario.run(invite);
     let token = invitation.split_whitespace().skip_while(|word| *word != "login").nth(1);
     let printed = as_alice(&log_in.replace("TOKEN", token.expect("a token")));
-    scenario.run(&grant.replace("FINGERPRINT", printed.lines().last().expect("a fingerprint")));
+    let grant = grant.replace("FINGERPRINT", printed.lines().last().expect("a fingerprint"));
+    scenario.run(&format!("{WITH_PASSPHRASE}\n{grant}"));
     as_alice(restore);
     let events = scenario.run(audit);
     let is_hers = |line: &str| line.contains("alice") && line.contains("succeeded");

@@ -134,6 +134,21 @@ pub(crate) fn passphrase() -> Result<Zeroizing<String>> {
     }
 }
 
+/// Offers a passphrase for a new personal key. Returns `None` if the user declines. The caller checks
+/// [`is_interactive`].
+pub(crate) fn offer_passphrase() -> Result<Option<Zeroizing<String>>> {
+    let mut lead = "Your new personal key can grant access to every backup.";
+    loop {
+        let passphrase = hidden(&format!("{lead}\npassphrase to encrypt it (empty for none): "))?;
+        if passphrase.is_empty() {
+            return Ok(None);
+        } else if hidden("repeat it: ")? == passphrase {
+            return Ok(Some(passphrase));
+        }
+        lead = "The passphrases differ.";
+    }
+}
+
 /// Reads a new passphrase twice from the terminal, or once from standard input.
 pub(crate) fn new_passphrase() -> Result<Zeroizing<String>> {
     let passphrase = if is_interactive() { hidden("new passphrase: ")? } else { read_line()? };

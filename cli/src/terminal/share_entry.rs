@@ -95,7 +95,7 @@ fn prompt_for_shares(
     key: Option<KeyFingerprint>,
 ) -> Result<Vec<ProvidedShare>> {
     let unseen = NoEchoGuard::begin().map_err(|error| unreadable("the terminal", &error))?;
-    let (mut slips, mut is_answer) = (0, false);
+    let mut slips = 0;
     let mut requester = ShareRequester::generate();
     let request = requester.request();
     // The text before the next prompt. A holder's own share needs no request.
@@ -116,11 +116,9 @@ fn prompt_for_shares(
         let needed = given.first().map(|first| usize::from(first.share.set().threshold()));
         let needed = wanted.or(needed);
         if needed.is_some_and(|needed| given.len() >= needed) {
-            if is_answer {
-                // The rest of the pasted message must not answer the next question.
-                std::thread::sleep(PASTE_PAUSE);
-                let _ = tcflush(&unseen.terminal, QueueSelector::IFlush);
-            }
+            // The rest of a paste must not answer the next question, or reach the shell's history.
+            std::thread::sleep(PASTE_PAUSE);
+            let _ = tcflush(&unseen.terminal, QueueSelector::IFlush);
             return Ok(given);
         }
         let number = given.len() + 1;
@@ -153,9 +151,7 @@ fn prompt_for_shares(
                 .clone_into(&mut slip);
             continue;
         }
-        let line = requester.read_line(&typed);
-        is_answer = matches!(line, PastedLine::Share(_));
-        let text = match line {
+        let text = match requester.read_line(&typed) {
             PastedLine::Share(text) => text,
             // A share can follow an answer that was cut short.
             PastedLine::Incomplete { .. } if has_share(&typed) => typed,

@@ -55,11 +55,19 @@ fn key_init_writes_share_files_but_no_private_key() {
     assert!(status.stdout.contains(&expected), "{}", status.stdout);
 }
 
+/// Runs the binary on a pseudo-terminal, whose screen becomes `stdout`.
+fn run_on_terminal(directory: &Path, arguments: &[&str]) -> CliRunOutput {
+    let line = format!("'{}' {}", env!("CARGO_BIN_EXE_strongroom"), arguments.join(" "));
+    let mut script = Command::new("script");
+    script.args(["-qec", &line, "/dev/null"]).current_dir(directory).stdin(Stdio::null());
+    script.env_clear().env("PATH", "/usr/bin:/bin").env("NO_COLOR", "1").output().unwrap().into()
+}
+
 #[test]
 fn key_init_without_a_directory_prints_shares_once() {
     let directory = tempfile::tempdir().unwrap();
     let arguments = ["key", "init", "--shares", "4", "--threshold", "2"];
-    let made = run_in(directory.path(), arguments);
+    let made = run_on_terminal(directory.path(), &arguments);
     assert_eq!(made.code, 0, "{}", made.stderr);
     assert_eq!(names(directory.path()), ["recovery.pub"]);
     let shown: Vec<RecoveryShare> = made
@@ -74,18 +82,14 @@ fn key_init_without_a_directory_prints_shares_once() {
     let public = RecoveryPublicFile::from_text(&public).unwrap();
     assert_eq!(rebuilt.public(), public.public);
 
-    let again = run_in(directory.path(), arguments);
-    assert_eq!(again.code, 4, "{}", again.stderr);
-    assert!(
-        again.stderr.contains("error[ALREADY_EXISTS]") && again.stderr.contains("recovery.pub"),
-        "{}",
-        again.stderr
-    );
-    assert_eq!(again.stdout, "");
+    let again = run_on_terminal(directory.path(), &arguments);
+    assert_eq!(again.code, 4, "{}", again.stdout);
+    assert!(again.stdout.contains("recovery.pub"), "{}", again.stdout);
+    assert!(!again.stdout.contains("srshare1"), "{}", again.stdout);
 
     let many = tempfile::tempdir().unwrap();
     let arguments = ["key", "init", "--shares", "64", "--threshold", "64"];
-    let made = run_in(many.path(), arguments);
+    let made = run_on_terminal(many.path(), &arguments);
     assert_eq!(made.stdout.matches("\n  srshare1 ").count(), 64, "{}", made.stdout);
 
     let other = tempfile::tempdir().unwrap();
@@ -100,7 +104,7 @@ fn key_init_creates_no_key_if_printing_fails() {
     let directory = tempfile::tempdir().unwrap();
     let ran: CliRunOutput = strongroom()
         .current_dir(directory.path())
-        .args(["key", "init"])
+        .args(["key", "init", "-o", "json"])
         .stdout(broken_pipe())
         .stderr(Stdio::piped())
         .output()

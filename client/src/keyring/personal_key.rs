@@ -73,14 +73,21 @@ impl Session {
         if let Some(file) = self.personal_key_file()? {
             return Ok(file);
         }
+        self.create_personal_key(None).map(PersonalKeyFile::Plain)
+    }
+
+    /// Creates the personal key. With a passphrase, it is never on disk in plain text. Fails if
+    /// there is a key already.
+    pub fn create_personal_key(&self, passphrase: Option<&str>) -> Result<PersonalKey> {
         let random = &*self.env().random;
         let key = PersonalKey::generate(random);
-        let path = self.create_personal_key_file(&key.to_text(None, random))?;
-        self.observer().note(&format!(
-            "created your personal key in {}; `strongroom access passphrase` encrypts it",
-            escape::path(&path)
-        ));
-        Ok(PersonalKeyFile::Plain(key))
+        let path = escape::path(&self.create_personal_key_file(&key.to_text(passphrase, random))?);
+        let state = match passphrase {
+            Some(_) => ", encrypted with your passphrase",
+            None => "; `strongroom access passphrase` encrypts it",
+        };
+        self.observer().note(&format!("created your personal key in {path}{state}"));
+        Ok(key)
     }
 
     fn create_personal_key_file(&self, content: &str) -> Result<PathBuf> {

@@ -1,7 +1,7 @@
 # Keys in snake_case are passed to coordinator.toml, and are described in docs/configuration.md.
 
 # Required. The contents of recovery.pub from `strongroom key init`, which is public. Never pass a share.
-#   --set-file recoveryKey=keys/recovery.pub
+#   --set-file recoveryKey=recovery.pub
 # It initializes the fleet. Changing the value later does not rotate the key.
 recoveryKey: ""
 

@@ -178,7 +178,7 @@ async fn age_recipients_are_checked_before_writing() {
     };
     let init = "strongroom key init --out keys --shares 3 --threshold 2 --recipient alice.pub";
     for (flags, part) in [
-        ("", "1 recipient for 3 shares"),
+        ("--recipient bob.pub", "2 recipients for 3 shares"),
         ("--recipient={bob,carol}.pub --seed-file seed", "--seed-file"),
         ("--recipient={bob,nobody}.pub", "no such file"),
         ("--recipient={bob.pub,age1absent1pzry9x8g6yscrs}", "age-plugin-absent"),
@@ -200,6 +200,16 @@ async fn age_recipients_are_checked_before_writing() {
         ))
         .await;
     assert!(warned.contains("alone can reconstruct the recovery key"), "{warned}");
+
+    // One recipient serves all shares, even from a pipe.
+    let warned = it
+        .run(&format!(
+            "rm -r keys; strongroom key init --out keys --recipient <(cat alice.pub)
+             for n in 1 2 3 4 5; do {ATTEST} keys/share-$n-of-5.age --identity alice.key; done"
+        ))
+        .await;
+    assert!(warned.contains("it decrypts 5 shares"), "{warned}");
+    it.assert_no_plaintext().await;
 }
 
 #[tests::second_tier]

@@ -6,6 +6,7 @@ mod erasure;
 mod hostile;
 pub(crate) mod personal;
 mod personal_hostile;
+mod quick_start;
 mod rotation;
 mod secrecy;
 pub(crate) mod validation;

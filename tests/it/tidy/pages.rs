@@ -170,8 +170,7 @@ fn tidy_links_between_pages_resolve() {
 fn tidy_quick_start_is_six_commands_of_the_guide() {
     let commands = |page: &str, blocks_max: usize| -> Vec<BTreeSet<String>> {
         let text = std::fs::read_to_string(workspace().join(page)).expect("a page");
-        // Only the guide encrypts the shares.
-        let text = text.replace("registry.example.com", "REGISTRY").replace("5.age", "5.txt");
+        let text = text.replace("registry.example.com", "REGISTRY");
         let blocks = tests::cli::runbook::blocks(&text).into_iter().take(blocks_max);
         let script: String = blocks.map(|block| block.text.replace("\\\n", "")).collect();
         script.lines().map(|line| line.split_whitespace().map(str::to_owned).collect()).collect()

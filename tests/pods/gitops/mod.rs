@@ -72,7 +72,7 @@ fn install(scenario: &Scenario) -> Option<Servers> {
         .replace("repository: registry.example.com/strongroom", &image)
         .replace("s3://BUCKET/PREFIX", BUCKET_URL)
         .replace("region: REGION", &endpoint)
-        .replace("RECOVERY_KEY", &json!(scenario.run("cat keys/recovery.pub")).to_string());
+        .replace("RECOVERY_KEY", &json!(scenario.run("cat recovery.pub")).to_string());
     scenario.write("git/cluster/strongroom.yaml", releases);
     scenario.write("git/cluster/restores.yaml", restores);
     // The Deployment moves to Git, and its Secret does not.

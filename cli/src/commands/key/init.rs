@@ -1,6 +1,7 @@
 //! `strongroom key init`: generates the recovery key and splits it into shares. The full key is
 //! written to a file only on request.
 
+use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 
 use backup::text::escape;
@@ -25,11 +26,12 @@ pub struct InitArgs {
     #[arg(long, value_name = "T", default_value_t = 3)]
     pub threshold: u8,
     /// Directory for recovery.pub and the share files, created if necessary. If omitted, the shares
-    /// are printed once and recovery.pub is written to the current directory
+    /// are printed once, on a terminal or with -o json, and recovery.pub is written to the current
+    /// directory
     #[arg(long, value_name = "DIR")]
     pub out: Option<PathBuf>,
     /// Encrypt a share to its holder: an age recipient, an SSH public key, or a file with that
-    /// holder's recipients. Pass it once per share, in order
+    /// holder's recipients. Pass it once per share, in order, or once for all shares
     #[arg(long, value_name = "RECIPIENT", requires = "out")]
     pub recipient: Vec<String>,
     /// Also write the full private key to this file, for tests and automation. The file alone
@@ -75,6 +77,14 @@ pub(super) fn distribute_shares(
     arguments: &InitArgs,
     context: &Context,
 ) -> Result<()> {
+    let is_shown = arguments.out.is_none();
+    // Otherwise, the shares would end up in a log that nobody meant to keep secret.
+    if is_shown && !context.screen.is_json() && !std::io::stdout().is_terminal() {
+        return Err(Error::usage("cannot print the shares: standard output is not a terminal")
+            .with_remedy(
+                "pass -o json to pipe them into a secret store, or --out DIR to write them to files",
+            ));
+    }
     let options = SplitOptions {
         shares: arguments.shares,
         threshold: arguments.threshold,
@@ -91,7 +101,6 @@ pub(super) fn distribute_shares(
         split_key_for(secret, &options, &holders, &*context.env.random)?;
     let set = shares[0].set();
     let texts: Vec<_> = shares.iter().map(RecoveryShare::to_text).collect();
-    let is_shown = options.out.is_none();
     let view = InitView {
         recovery_pub,
         fingerprint: secret.public().fingerprint().to_string(),
@@ -151,17 +160,17 @@ impl InitView<'_> {
         text.push_str(match &self.shares {
             Some(_) => {
                 "\n\
-                 The shares are shown only once. Write each one down for its holder, and have the \
-                 holder\n\
-                 verify it with\n  \
+                 The shares are shown only once. Save them in a password manager, or give each one to \
+                 its\n\
+                 holder. To check a saved share, run\n  \
                  strongroom key attest --recovery-pub recovery.pub\n"
             }
             None if holders.get(0).is_some() => ATTEST_ADVICE,
             None => {
                 "\n\
-                 Give each share file to its holder and keep no copies: together, the shares \
-                 decrypt every\n\
-                 backup in the fleet.\n"
+                 The share files are not encrypted. Distribute them to different holders, and delete \
+                 them\n\
+                 here: together, they decrypt every backup in the fleet.\n"
             }
         });
         text.push_str(&format!(

@@ -31,14 +31,14 @@ pub use verify::VerifyArgs;
 pub enum KeyCommand {
     /// Generate a recovery key, split it into shares and write recovery.pub
     #[command(after_help = "Examples:
-  # Write five shares, any three of which reconstruct the key
-  strongroom key init --out recovery
+  # Print five shares, any three of which reconstruct the key
+  strongroom key init
 
   # Encrypt each of three shares to the age or SSH public key of its holder
   strongroom key init --out recovery --share-count 3 --threshold 2 --recipient alice.pub --recipient bob.pub --recipient carol.pub
 
-  # Print three shares, any two of which reconstruct the key
-  strongroom key init --share-count 3 --threshold 2")]
+  # Write the shares to unencrypted files, which you then distribute
+  strongroom key init --out recovery")]
     Init(InitArgs),
     /// Show the status of the recovery key and its shares
     ///

@@ -35,7 +35,7 @@ pub struct RotateArgs {
     #[arg(long, value_name = "T", default_value_t = 3)]
     pub new_threshold: u8,
     /// Encrypt a new share to its holder: an age recipient, an SSH public key, or a file with that
-    /// holder's recipients. Pass it once per share, in order
+    /// holder's recipients. Pass it once per share, in order, or once for all shares
     #[arg(long, value_name = "RECIPIENT", conflicts_with_all = ["new_seed_file", "finish_for"])]
     pub recipient: Vec<String>,
     /// Also write the full new private key to this file, for tests and automation. The file alone

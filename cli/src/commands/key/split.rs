@@ -24,11 +24,12 @@ pub struct SplitArgs {
     #[arg(long, value_name = "T", default_value_t = 3)]
     pub threshold: u8,
     /// Directory for recovery.pub and the share files, created if necessary. If omitted, the shares
-    /// are printed once and recovery.pub is written to the current directory
+    /// are printed once, on a terminal or with -o json, and recovery.pub is written to the current
+    /// directory
     #[arg(long, value_name = "DIR")]
     pub out: Option<PathBuf>,
     /// Encrypt a share to its holder: an age recipient, an SSH public key, or a file with that
-    /// holder's recipients. Pass it once per share, in order
+    /// holder's recipients. Pass it once per share, in order, or once for all shares
     #[arg(long, value_name = "RECIPIENT", requires = "out")]
     pub recipient: Vec<String>,
 }

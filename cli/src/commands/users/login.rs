@@ -8,10 +8,12 @@ use clap::Args;
 use client::access::UserKeyView;
 use client::access::login::{self, LoginMethod, LoginOptions, LoginView};
 use client::access::tokens::enroll::EnrollToken;
+use client::connection::config::LastBucket;
 use client::files::keys;
-use client::{Result, datetime, shell};
+use client::{Client, Result, datetime, shell};
 use serde::Serialize;
 
+use super::access::can_ask;
 use super::sign_in;
 use crate::commands::flags::key_args::RecoveryArgs;
 use crate::commands::flags::recipient_args::PersonalRecipientArgs;
@@ -85,6 +87,40 @@ struct LoginOutput {
     /// The next step before the user can restore with a personal key.
     #[serde(skip_serializing_if = "Option::is_none")]
     missing: Option<String>,
+    #[serde(flatten)]
+    recovery: Option<RecoveryNotes>,
+}
+
+/// The details that a recovery needs besides the shares, if this login is lost too.
+#[derive(Serialize)]
+struct RecoveryNotes {
+    ca_fingerprint: String,
+    /// Set for a Helm release with a bucket.
+    recovery_command: Option<String>,
+}
+
+impl RecoveryNotes {
+    /// `release` has the flags that select the Helm release. Returns `None` for an external CA.
+    async fn read(client: &Client, release: &[String], context: &Context) -> Option<Self> {
+        let ca_fingerprint = client.authority_status().await.ok()?.root;
+        // This also saves the bucket's address.
+        context.session.sync_authority().await.ok()?;
+        let bucket = LastBucket::load(&context.session.user_dir().ok()?);
+        let words = ["fleet", "recover", "--shares", "--ca-fingerprint", &ca_fingerprint];
+        let words = [&words.map(str::to_owned)[..], release].concat();
+        let bucket = bucket.filter(|_| !release.is_empty());
+        Some(Self { recovery_command: bucket.and_then(|it| it.command(&words)), ca_fingerprint })
+    }
+
+    fn describe(&self) -> String {
+        let command = self.recovery_command.iter().map(|command| format!("  {command}\n"));
+        format!(
+            "\nStore this with the shares and recovery.pub, to recover the fleet without this \
+             machine:\n\n  CA fingerprint {}\n{}",
+            self.ca_fingerprint,
+            command.collect::<String>()
+        )
+    }
 }
 
 /// Omits the token, which is a secret.
@@ -98,6 +134,9 @@ pub(crate) async fn run(arguments: LoginArgs, context: &Context) -> Result<()> {
     // A mistyped share is reported before the token is used.
     let recovery = arguments.recovery.read(context)?;
     let holder = arguments.personal_key.parse(context)?;
+    let flags = [("--namespace", &arguments.namespace), ("--name", &arguments.name)];
+    let flags = flags.into_iter().filter_map(|(flag, it)| Some([flag.to_owned(), it.clone()?]));
+    let release: Vec<String> = flags.flatten().collect();
     let method = match (arguments.token, arguments.token_file, arguments.namespace) {
         (Some(text), ..) => LoginMethod::Token(EnrollToken::from_text(&text)?),
         (_, Some(path), _) => LoginMethod::Token(EnrollToken::from_text(&keys::token(&path)?)?),
@@ -131,16 +170,20 @@ pub(crate) async fn run(arguments: LoginArgs, context: &Context) -> Result<()> {
              admin-recovered --subject {name}{flags}`"
         ));
     }
-    let mut output = LoginOutput { login, signers: None, missing: None };
+    let mut output = LoginOutput { login, signers: None, missing: None, recovery: None };
     if let Some(holder) = &holder {
         let encrypted = context.session.encrypt_personal_key(holder, prompt::passphrase);
         encrypted.map_err(|error| error.during("logged in, but cannot encrypt your key"))?;
     }
     if let Some(recovery) = &recovery {
-        let certified = context.connect()?.init_access_at_login(recovery).await;
+        create_signer_key(context)
+            .map_err(|error| error.during("logged in, but cannot create your personal key"))?;
+        let client = context.connect()?;
+        let certified = client.init_access_at_login(recovery).await;
         let certified =
             certified.map_err(|error| error.during("logged in, but cannot make you a signer"))?;
         output.signers = Some(certified.signers);
+        output.recovery = RecoveryNotes::read(&client, &release, context).await;
     }
     // The CA check that follows a command uses this client, and saves the bucket's address.
     if let Ok(client) = context.connect() {
@@ -150,8 +193,25 @@ pub(crate) async fn run(arguments: LoginArgs, context: &Context) -> Result<()> {
     context.screen.show(&output, |output| {
         let missing =
             output.missing.iter().map(|step| format!("\nBefore your first restore: {step}.\n"));
-        describe(output, context) + &missing.collect::<String>()
+        let recovery = output.recovery.iter().map(RecoveryNotes::describe);
+        describe(output, context) + &missing.chain(recovery).collect::<String>()
     })
+}
+
+/// Creates the personal key of a new signer, unless there is one, and offers to encrypt it.
+fn create_signer_key(context: &Context) -> Result<()> {
+    if context.session.personal_key_path()?.exists() {
+        return Ok(());
+    }
+    let passphrase = if can_ask(context) { prompt::offer_passphrase()? } else { None };
+    context.session.create_personal_key(passphrase.as_deref().map(String::as_str))?;
+    if !can_ask(context) {
+        context.screen.warn(
+            "your personal key is not encrypted, and can grant access to every backup; run \
+             `strongroom access passphrase`",
+        );
+    }
+    Ok(())
 }
 
 fn describe(output: &LoginOutput, context: &Context) -> String {

@@ -37,18 +37,18 @@ pub struct NewShares {
     pub files: CreatedFilesGuard,
 }
 
-/// The holder of each share, in order. By default there are none, and shares are plain text.
+/// The holder of each share, in order, or one for all. Without holders, shares are plain text.
 #[derive(Default)]
 pub struct ShareHolders(Vec<Holder>);
 
 impl ShareHolders {
-    /// Parses one [recipient](Holder::parse) for each of `shares`, or none. Warns if one private
-    /// key decrypts `threshold` shares.
+    /// Parses one [recipient](Holder::parse) for each of `shares`, one for all, or none. Warns if
+    /// one private key decrypts `threshold` shares.
     pub fn parse(values: &[String], shares: u8, threshold: u8, session: &Session) -> Result<Self> {
         let holders = values.iter().map(|value| Holder::parse(value, session.identities()));
         let holders = Self(holders.collect::<Result<_>>()?);
         holders.check_count(shares)?;
-        if let Some((holder, held)) = holders.largest_holding()
+        if let Some((holder, held)) = holders.largest_holding(shares)
             && held > 1
             && held >= usize::from(threshold)
         {
@@ -63,24 +63,24 @@ impl ShareHolders {
 
     /// Returns the holder of the share at this position, counting from zero.
     pub fn get(&self, position: usize) -> Option<&Holder> {
-        self.0.get(position)
+        self.0.get(if self.0.len() == 1 { 0 } else { position })
     }
 
     fn check_count(&self, shares: u8) -> Result<()> {
-        if self.0.is_empty() || self.0.len() == usize::from(shares) {
+        if self.0.len() <= 1 || self.0.len() == usize::from(shares) {
             return Ok(());
         }
         let (given, shares) = (count(self.0.len() as u64, "recipient"), count(shares, "share"));
         Err(Error::usage(format!("got {given} for {shares}")).with_remedy(
-            "pass --recipient once per share, or change the number of shares; a file counts as \
-             one recipient",
+            "pass --recipient once per share or once for all, or change the number of shares; a \
+             file counts as one recipient",
         ))
     }
 
     /// Returns a holder of the recipient that has the most shares, and their number.
-    fn largest_holding(&self) -> Option<(&Holder, usize)> {
+    fn largest_holding(&self, shares: u8) -> Option<(&Holder, usize)> {
         let mut holdings = BTreeMap::new();
-        for holder in &self.0 {
+        for holder in (0..usize::from(shares)).filter_map(|position| self.get(position)) {
             for recipient in holder.recipients() {
                 holdings.entry(recipient).or_insert((holder, 0)).1 += 1;
             }

@@ -1,7 +1,7 @@
 {{- /* Checks that values.schema.json cannot express. Messages never contain recoveryKey, which may be a secret by mistake. */ -}}
 
 {{- $key := include "strongroom.text" .Values.recoveryKey }}
-{{- $fix := "Pass the file from `strongroom key init --out keys` with --set-file recoveryKey=keys/recovery.pub" }}
+{{- $fix := "Pass the file from `strongroom key init` with --set-file recoveryKey=recovery.pub" }}
 {{- if not (trim $key) }}
   {{- fail (printf "recoveryKey is required. %s" $fix) }}
 {{- else if regexMatch "(?i)srshare1|strongroom-(recovery-key|store-secret|signing-key)-v|PRIVATE KEY-----" $key }}
