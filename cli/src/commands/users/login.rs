@@ -13,7 +13,6 @@ use client::files::keys;
 use client::{Client, Result, datetime, shell};
 use serde::Serialize;
 
-use super::access::can_ask;
 use super::sign_in;
 use crate::commands::flags::key_args::RecoveryArgs;
 use crate::commands::flags::recipient_args::PersonalRecipientArgs;
@@ -203,9 +202,10 @@ fn create_signer_key(context: &Context) -> Result<()> {
     if context.session.personal_key_path()?.exists() {
         return Ok(());
     }
-    let passphrase = if can_ask(context) { prompt::offer_passphrase()? } else { None };
+    let can_ask = prompt::can_ask(&context.screen);
+    let passphrase = if can_ask { prompt::offer_passphrase()? } else { None };
     context.session.create_personal_key(passphrase.as_deref().map(String::as_str))?;
-    if !can_ask(context) {
+    if !can_ask {
         context.screen.warn(
             "your personal key is not encrypted, and can grant access to every backup; run \
              `strongroom access passphrase`",
