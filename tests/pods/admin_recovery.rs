@@ -93,8 +93,8 @@ fn shares_get_a_sole_admin_back_in() {
     expired.assert_refused("status", Code::Unauthenticated, &["expired"]);
     let help = expired.error().1;
     let command = with_shares(recommended(&help, "strongroom login --namespace"), "keys");
-    let recovered = scenario.attempt(&format!("{command} -o json")).success();
-    assert_eq!(recovered.json()["name"], "admin");
+    let recovered = scenario.attempt(&command).success();
+    assert!(recovered.stdout.contains("as user admin with the admin role"), "{recovered:?}");
     assert_restores(&scenario, ".config/strongroom");
     scenario.run(recommended(&recovered.stderr, "strongroom finding clear"));
 
