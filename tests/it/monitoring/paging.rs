@@ -170,8 +170,8 @@ async fn stopped_agent_pages_nobody_while_the_rpo_is_met() {
     let (_dock, mut quay) = (paged.enroll("dock").await, paged.enroll("quay").await);
     quay.kill();
     paged.fleet.restart_with_clock_offset(2 * HOUR_MS).await;
-    // This outlasts the delay of an outage's symptoms.
-    tokio::time::sleep(Duration::from_secs(630)).await;
+    // The finding opens after two minutes, and a notification would follow within seconds.
+    tokio::time::sleep(Duration::from_secs(160)).await;
     let status = paged.fleet.admin_cli().json(&["status"]).await;
     assert_eq!(status["summary"], "1 of 2 clusters is not protected: quay (agent stopped)");
     assert_eq!((paged.alerts(), paged.receivers.bodies("ops")), (vec![], vec![]));
