@@ -81,8 +81,11 @@ async fn kubernetes_too_deep_object_is_named_and_spares_its_kind() {
             newest_contains(&shell.agent, &path).await
         };
         tests::wait::until_true(&path, is_backed_up).await;
-        let output = shell.agent.try_backup().await;
-        assert_mentions(output.stdout + &output.stderr, &["example.com/Note/shop/deep"]);
+        let is_named = async || {
+            std::fs::read_to_string(shell.agent.directory().join("skipped.txt"))
+                .is_ok_and(|it| it.contains("source-unreadable\texample.com/Note/shop/deep"))
+        };
+        tests::wait::until_true("skipped.txt names the object", is_named).await;
         assert!(!newest_contains(&shell.agent, "example.com/Note/shop/deep").await);
     }
 }
