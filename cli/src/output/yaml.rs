@@ -19,7 +19,12 @@ const KEYWORDS: [&str; 12] =
 
 /// Appends `json` to `out` as one YAML document that ends with a newline.
 pub(super) fn write(json: &str, out: &mut String) -> serde_json::Result<()> {
-    write_value(serde_json::from_str::<&RawValue>(json)?.get(), 0, false, out)
+    match serde_json::from_str::<&RawValue>(json) {
+        Ok(value) => write_value(value.get(), 0, false, out),
+        // `RawValue` rejects an object with its reserved key. JSON is valid YAML too.
+        Err(_) => serde_json::from_str::<serde::de::IgnoredAny>(json)
+            .map(|_| out.extend([json.trim_end(), "\n"])),
+    }
 }
 
 /// Returns `json` as one YAML document.

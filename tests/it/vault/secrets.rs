@@ -320,26 +320,20 @@ async fn vault_restores_are_undone_at_the_address_in_the_journal() {
 }
 
 #[tests::second_tier]
-async fn vault_secret_with_serde_json_reserved_key_is_restored_exactly() {
-    let test = "vault_secret_with_serde_json_reserved_key_is_restored_exactly";
+async fn vault_secret_with_reserved_key_is_named_and_never_changed() {
+    let test = "vault_secret_with_reserved_key_is_named_and_never_changed";
     let Some((vault, _fleet, agent)) = start_vault(test).await else { return };
-    // `serde_json` reads `reserved` as the number 1.
-    let reserved = json!({"key": {"$serde_json::private::RawValue": "1"}});
-    let paths = ["secret/odd", "legacy/odd"];
-    for path in paths {
-        vault.put(path, reserved.clone()).await;
-    }
+    // `serde_json` would read this as `{"key": 1}`.
+    vault.put("secret/odd", json!({"key": {"$serde_json::private::RawValue": "1"}})).await;
+    vault.put("secret/plain", json!({"key": "old"})).await;
     let backup = back_up_complete(&agent).await;
-    for path in paths {
-        vault.put(path, json!({"key": 1})).await;
+    for path in ["secret/odd", "secret/plain"] {
+        vault.put(path, json!({"key": "new"})).await;
     }
-    let flags = ["--to-vault", "--include", "*/odd", "--on-conflict", "overwrite"];
-    let report = restore(&agent, backup, &flags).await.success().json();
-    assert_eq!(paths.map(|path| outcome(&report, path)), ["overwritten"; 2]);
-    assert_eq!(restore(&agent, backup, &flags).await.success().json()["changed"], false);
-    // The test's own client would misread the secrets, so compare them with a fresh copy.
-    for path in paths {
-        vault.put(path, reserved.clone()).await;
-    }
-    assert_eq!(restore(&agent, backup, &flags).await.success().json()["changed"], false);
+    let all = ["--to-vault", "--include", "secret/**", "--on-conflict", "overwrite"];
+    let refused = restore(&agent, backup, &all).await;
+    refused.assert_refused("a reserved key", Code::UnsupportedVersion, &["secret/odd"]);
+    restore(&agent, backup, &[&all[..], &["--exclude", "secret/odd"]].concat()).await.success();
+    assert_eq!(vault.get("secret/plain").await["key"], "old");
+    assert_eq!(vault.get("secret/odd").await["key"], "new");
 }

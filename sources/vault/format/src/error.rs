@@ -1,5 +1,5 @@
-//! Snapshot validation errors. They never include a key or path from the snapshot, because errors
-//! are logged (invariant K1).
+//! Snapshot validation errors. Their messages never include a key or path from the snapshot,
+//! because errors are logged (invariant K1).
 
 use std::io::{self, ErrorKind};
 
@@ -26,6 +26,9 @@ pub enum ArchiveError {
     /// The format is newer than this program.
     #[error("this version of strongroom cannot read the snapshot: {0}")]
     Unknown(&'static str),
+    /// The value of the secret at this path cannot be parsed. The message omits the path.
+    #[error("a secret is not valid JSON, or has the key `$serde_json::private::RawValue`")]
+    UnparsableSecret(String),
     #[error("cannot read the snapshot: {0}")]
     Unreadable(#[source] io::Error),
 }
@@ -52,7 +55,7 @@ impl ArchiveError {
         match self {
             Self::Other(_) | Self::OtherProduct(_) => Code::InvalidArgument,
             Self::Cut(_) | Self::Lacks(_) | Self::Damaged(_) | Self::Repacked(_) => Code::Damaged,
-            Self::Unknown(_) => Code::UnsupportedVersion,
+            Self::Unknown(_) | Self::UnparsableSecret(_) => Code::UnsupportedVersion,
             Self::Unreadable(_) => Code::LocalIo,
         }
     }
@@ -78,6 +81,9 @@ impl ArchiveError {
                  then run `tar -b 1 -czf FILE meta.json state.bin SHA256SUMS*`"
             }
             Self::Unknown(_) => "upgrade strongroom",
+            Self::UnparsableSecret(_) => {
+                "leave that secret out of the selection. Only a restore of the whole snapshot restores it"
+            }
             Self::Unreadable(_) => {
                 "check that the path is a file and that you have permission to read it"
             }

@@ -56,9 +56,9 @@ fn rounded(data: &RawValue) -> Option<Box<RawValue>> {
             Value::Null | Value::Bool(_) | Value::String(_) => {}
         }
     }
-    let mut value = backup::json::parse(data.get().as_bytes()).ok()?;
+    let mut value: Value = serde_json::from_str(data.get()).ok()?;
     round(&mut value);
-    RawValue::from_string(value.to_string()).ok()
+    serde_json::value::to_raw_value(&value).ok()
 }
 
 impl LiveKvSecret {

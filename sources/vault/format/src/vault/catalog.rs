@@ -397,9 +397,9 @@ impl DecryptedVault {
         let mounts: HashMap<&str, &VaultMount> =
             self.catalog.mounts.iter().map(|mount| (mount.path.as_str(), mount)).collect();
         let mut wanted = HashMap::new();
-        for (path, secret) in &mut secrets {
+        for (whole_path, secret) in &mut secrets {
             let Some(mount) = mounts.get(secret.mount.as_str()) else { continue };
-            let path = &path[mount.path.len()..];
+            let path = &whole_path[mount.path.len()..];
             for version in
                 secret.versions.iter_mut().filter(|v| v.state != KvVersionState::Destroyed)
             {
@@ -410,17 +410,20 @@ impl DecryptedVault {
                     }
                     None => path.to_owned(),
                 };
-                wanted.insert(format!("{}{name}", mount.storage), (salt.is_some(), version));
+                wanted.insert(
+                    format!("{}{name}", mount.storage),
+                    (whole_path, salt.is_some(), version),
+                );
             }
         }
         if !wanted.is_empty() {
             self.outline.for_each_entry(&mut |key, value| {
-                let Some((is_versioned, version)) = wanted.remove(key) else { return Ok(()) };
+                let Some((path, is_versioned, version)) = wanted.remove(key) else { return Ok(()) };
                 let plain = self.barrier.open(key, value).ok_or(UNDECRYPTABLE_ENTRY)?;
                 let text = if is_versioned { kv::data(&plain)? } else { plain };
                 let data = serde_json::from_slice::<Box<RawValue>>(&text);
                 version.data =
-                    Some(data.map_err(|_| ArchiveError::Unknown("a secret is not valid JSON"))?);
+                    Some(data.map_err(|_| ArchiveError::UnparsableSecret(path.clone()))?);
                 Ok(())
             })?;
         }

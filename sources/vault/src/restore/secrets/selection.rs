@@ -7,6 +7,7 @@ use backup::text::escape::plain;
 use proto_types::Code;
 use serde::{Deserialize, Serialize};
 use source_http::{BackedUpSource, ServerPlanEntry, blocking, refusal, unusable_snapshot};
+use vault_format::ArchiveError;
 use vault_format::vault::{ConfigItem, DamagedEntry, KvSecret, VaultMount, VaultSealConfig};
 
 use crate::restore::connection::VaultConnection;
@@ -152,5 +153,12 @@ pub(super) async fn read_selected_secrets(
         })
     })
     .await
-    .map_err(unusable_snapshot)
+    .map_err(|flaw| match &flaw {
+        ArchiveError::UnparsableSecret(path) => RestoreError::Target {
+            code: flaw.code(),
+            remedy: Some(flaw.remedy()),
+            source: format!("cannot restore {}: {flaw}", plain(path)).into(),
+        },
+        _ => unusable_snapshot(flaw),
+    })
 }
