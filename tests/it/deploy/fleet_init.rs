@@ -310,7 +310,7 @@ async fn assert_reinit_rejected_while_running(fleet: &BootstrappedFleet) {
     assert!(!Path::new(&directory).exists());
 }
 
-#[tokio::test]
+#[tests::second_tier]
 async fn coordinator_of_a_trial_fleet_refuses_to_start() {
     let directory = tempfile::tempdir().expect("a directory");
     let at = |name: &str| directory.path().join(name).display().to_string();
