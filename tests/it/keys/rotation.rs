@@ -317,6 +317,27 @@ async fn restore_with(agent: &Agent, key: &[String], backup: &str, to: &Path) ->
     agent.cli.run(&arguments).await
 }
 
+#[tests::simulated]
+async fn backup_succeeds_after_a_user_rewraps_its_parent() {
+    let fleet = Fleet::start_single().await;
+    let source = source(&fleet, "source");
+    let mut agent = Agent::enroll(&fleet, "harbour", &source, &["secrets/**"]).await;
+    agent.backup().await;
+    let (old, new) = (fleet.recovery_files(), fleet.scratch("new-shares"));
+    let rotate = ["key", "rotate", "--recovery-key", path_str(&old)];
+    agent.cli.json(&[&rotate[..], &["--out", path_str(&new)]].concat()).await;
+    // The new process knows the new key, and the wrapped keys from before the rewrap.
+    agent.stop().await;
+    agent.start().await;
+    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    let finished = agent.cli.json(&[&rotate[..], &["--finish-for", "harbour"]].concat()).await;
+    assert_eq!(finished[0]["left"], 0, "{finished}");
+
+    change(&source, "after the rotation\n");
+    let next = agent.backup().await;
+    assert_restores_with_kek(&agent, &fleet, next, "after the rotation\n").await;
+}
+
 #[tests::simulated(second_tier)]
 async fn key_rotate_rewraps_online_and_offline_clusters() {
     let fleet = Fleet::start().await;

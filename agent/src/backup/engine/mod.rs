@@ -127,6 +127,8 @@ pub struct Engine {
     /// The newest backup that was decrypted or acknowledged. `None` before the first backup, or if
     /// it must be fetched from the coordinators.
     previous: Option<PreviousBackup>,
+    /// The wrapped keys of the backup on which the last run was based.
+    parent_wraps: Option<proto_types::BundleId>,
     /// The bundles of the last acknowledged backup, with their sizes.
     acknowledged_bundles: Vec<v1::BundleInfo>,
     /// Key changes requested by users.
@@ -199,6 +201,7 @@ impl Engine {
             access: AccessState::load(&config.state_dir),
             crashes: Arc::new(CrashCounter::load(&config.state_dir)),
             may_have_crash_finding: false,
+            parent_wraps: None,
             backups: Arc::default(),
             config,
             env,
@@ -340,6 +343,7 @@ impl Engine {
         // of this future.
         self.synced = false;
         let previous = self.previous.take();
+        self.parent_wraps = previous.as_ref().map(|previous| previous.head.wraps);
         let session = self.session.as_ref().ok_or(EncryptError::Lost)?;
         self.runs += 1;
         let spool = self.state_dir.spool(&format!("backup-{}", self.runs));

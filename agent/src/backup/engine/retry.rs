@@ -126,6 +126,16 @@ impl Engine {
                 self.run_once(request, progress).await
             }
             Err(error @ BackupError::Denied { .. }) => Err(error),
+            // A user who finishes a recovery key rotation replaces the newest backup's wrapped keys.
+            Err(error) if error.code() == Code::InvalidArgument => {
+                let known = self.ensure_session().await;
+                let wraps = self.previous.as_ref().map(|previous| previous.head.wraps);
+                if known.is_ok() && wraps != self.parent_wraps {
+                    self.run_once(request, progress).await
+                } else {
+                    Err(error)
+                }
+            }
             Err(error) if error.code().is_retryable() && !request.full => {
                 // The commit may have waited for bundles that are permanently lost. Ask the
                 // coordinators.
