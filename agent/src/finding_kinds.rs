@@ -18,7 +18,6 @@ proto_types::finding_kinds! {
     /// reachable, or its agent keeps dying during them. New changes are not backed up.
     BACKUP_FAILING = "backup-failing", Critical, ByItself,
         "check the agent's log for the cause, such as a full bucket or a full disk under state_dir. \
-         If the agent is killed, raise its memory limit (the Helm value resources.limits.memory). \
          Then run `strongroom backup now --cluster NAME`";
     /// The coordinators' newest backup of a cluster is not the one that they last acknowledged
     /// to its agent. Backups were lost, or a coordinator is faulty or compromised.

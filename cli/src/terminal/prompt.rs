@@ -137,7 +137,7 @@ pub(crate) fn passphrase() -> Result<Zeroizing<String>> {
 /// Offers a passphrase for a new personal key. Returns `None` if the user declines. The caller checks
 /// [`is_interactive`].
 pub(crate) fn offer_passphrase() -> Result<Option<Zeroizing<String>>> {
-    let mut lead = "Your new personal key can grant access to every backup.";
+    let mut lead = "Your new personal key will decrypt backups.";
     loop {
         let passphrase = hidden(&format!("{lead}\npassphrase to encrypt it (empty for none): "))?;
         if passphrase.is_empty() {

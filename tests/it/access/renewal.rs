@@ -225,15 +225,8 @@ async fn renewal_overdue_warns_only_for_the_last_admin() {
 
     // An admin who stays away anyway is told how to get back in.
     tokio::time::sleep(Duration::from_secs(305)).await;
-    let (new, key) = (fleet.directory().join("new"), fleet.directory().join("keys/recovery.key"));
     let help = operate(&bob, &["status"]).await.error().1;
-    let command = recommended(&help, "user recover");
-    let words = command.split(' ').skip(1).flat_map(|word| match word {
-        "FILE" => vec![text(&config)],
-        "NEW_DIR" => vec![text(&new)],
-        "--shares" => vec!["--recovery-key", text(&key)],
-        word => vec![word],
-    });
-    let _ = fleet.hosts[0].run(&words.collect::<Vec<_>>()).await.success();
-    assert_eq!(operate(&new, &["login"]).await.success().json()["name"], "bob");
+    // The runbook's test runs this command, which reads the process's environment.
+    let command = "strongroom user recover bob --config FILE --dir NEW_DIR --shares";
+    assert_eq!(recommended(&help, "user recover"), command);
 }

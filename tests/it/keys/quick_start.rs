@@ -84,6 +84,20 @@ async fn login_offers_to_encrypt_a_signers_new_key() {
     let screen = dialog.agree().await.success().stdout;
     assert!(matches!(personal_key(&directory), PersonalKeyFile::Plain(_)), "{screen}");
 
+    // The other commands that create a key make the same offer.
+    let init = [&["access", "init"][..], &flags].concat();
+    for (name, command) in [("dora", &["access", "fingerprint"][..]), ("emil", &init)] {
+        let (cli, directory, token) = invite(name).await;
+        cli.json(&["login", token.as_str()]).await;
+        let mut dialog = Dialog::start(&cli.table_command(command));
+        for prompt in ["(empty for none): ", "repeat it: "] {
+            dialog.expect(prompt).await;
+            dialog.type_line("horse").await;
+        }
+        let screen = dialog.agree().await.success().stdout;
+        assert!(matches!(personal_key(&directory), PersonalKeyFile::Encrypted(_)), "{screen}");
+    }
+
     // Without a terminal, the warning's command encrypts the key.
     let (cli, directory, token) = invite("cleo").await;
     let scripted = cli.json(&[&["login", token.as_str()][..], &flags].concat()).await;

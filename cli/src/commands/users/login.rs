@@ -13,6 +13,7 @@ use client::files::keys;
 use client::{Client, Result, datetime, shell};
 use serde::Serialize;
 
+use super::access::offer_key_passphrase;
 use super::sign_in;
 use crate::commands::flags::key_args::RecoveryArgs;
 use crate::commands::flags::recipient_args::PersonalRecipientArgs;
@@ -175,8 +176,14 @@ pub(crate) async fn run(arguments: LoginArgs, context: &Context) -> Result<()> {
         encrypted.map_err(|error| error.during("logged in, but cannot encrypt your key"))?;
     }
     if let Some(recovery) = &recovery {
-        create_signer_key(context)
+        offer_key_passphrase(context)
             .map_err(|error| error.during("logged in, but cannot create your personal key"))?;
+        if !context.session.personal_key_path()?.exists() {
+            context.screen.warn(
+                "your personal key is not encrypted, and can grant access to every backup; run \
+                 `strongroom access passphrase`",
+            );
+        }
         let client = context.connect()?;
         let certified = client.init_access_at_login(recovery).await;
         let certified =
@@ -195,23 +202,6 @@ pub(crate) async fn run(arguments: LoginArgs, context: &Context) -> Result<()> {
         let recovery = output.recovery.iter().map(RecoveryNotes::describe);
         describe(output, context) + &missing.chain(recovery).collect::<String>()
     })
-}
-
-/// Creates the personal key of a new signer, unless there is one, and offers to encrypt it.
-fn create_signer_key(context: &Context) -> Result<()> {
-    if context.session.personal_key_path()?.exists() {
-        return Ok(());
-    }
-    let can_ask = prompt::can_ask(&context.screen);
-    let passphrase = if can_ask { prompt::offer_passphrase()? } else { None };
-    context.session.create_personal_key(passphrase.as_deref().map(String::as_str))?;
-    if !can_ask {
-        context.screen.warn(
-            "your personal key is not encrypted, and can grant access to every backup; run \
-             `strongroom access passphrase`",
-        );
-    }
-    Ok(())
 }
 
 fn describe(output: &LoginOutput, context: &Context) -> String {

@@ -146,7 +146,8 @@ pub async fn login_or_recover(
             return Err(Error::usage(format!("not logged in: {directory} has no credentials"))
                 .with_remedy(
                     "pass a token from `strongroom user add`, --sso PROFILE, or --namespace \
-                     NAMESPACE to become the first admin of a Helm release",
+                     NAMESPACE to become the first admin of a Helm release. If no admin is left, follow \
+                     docs/operations/admins-lost.md",
                 ));
         }
     };

@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 
 use crate::advice::driver::{Terminal, World};
 use crate::advice::kubernetes::terminal;
-use crate::kubernetes::shell::{KubeShell, assert_mentions};
+use crate::kubernetes::shell::KubeShell;
 
 const FUNCTIONS: &str = r#"
 hpa() { echo "{apiVersion: autoscaling/v2, kind: HorizontalPodAutoscaler, metadata: {name: $1}, spec: {maxReplicas: 30, scaleTargetRef: {apiVersion: apps/v1, kind: Deployment, name: $1}}}"; }
@@ -44,10 +44,8 @@ async fn kubernetes_autoscaled_count_is_neither_conflict_nor_overwritten() {
     )
     .await;
     let report = user.script("restore --backup 1 -n $NS").await;
-    assert_mentions(
-        report,
-        &["keeps the replica count that autoscaling/HorizontalPodAutoscaler/shop/web"],
-    );
+    assert!(!report.contains("replica"), "an autoscaler's count needs no warning: {report}");
+    assert_eq!(state_after(&user, "k get configmap app").await, "plain=2:c web=14:c");
 
     // Only a count without an autoscaler is a difference.
     user.script("scale plain 3").await;

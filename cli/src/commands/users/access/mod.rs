@@ -372,6 +372,7 @@ pub(crate) async fn run(command: AccessCommand, context: &Context) -> Result<()>
             let holder = personal_key.parse(context)?;
             let recovery = recovery.require(context)?;
             encrypt_key(holder.as_ref(), context)?;
+            offer_key_passphrase(context)?;
             let signers = client.init_access(&recovery, reset).await?;
             context.screen.show(&signers, |view| {
                 render::signers(view)
@@ -380,6 +381,7 @@ pub(crate) async fn run(command: AccessCommand, context: &Context) -> Result<()>
         }
         AccessCommand::Fingerprint(arguments) => {
             encrypt_key(arguments.personal_key.parse(context)?.as_ref(), context)?;
+            offer_key_passphrase(context)?;
             let key = client.register_personal_key().await?;
             context.screen.show(&key, |key| format!("{}\n", key.fingerprint))
         }
@@ -461,6 +463,15 @@ async fn list(arguments: &ListArgs, client: &Client, context: &Context) -> Resul
 /// Encrypts the personal key if the user passed a recipient.
 fn encrypt_key(holder: Option<&Holder>, context: &Context) -> Result<()> {
     holder.map_or(Ok(()), |holder| context.session.encrypt_personal_key(holder, prompt::passphrase))
+}
+
+/// In a terminal, creates the personal key if there is none, and offers to encrypt it.
+pub(super) fn offer_key_passphrase(context: &Context) -> Result<()> {
+    if prompt::can_ask(&context.screen) && !context.session.personal_key_path()?.exists() {
+        let passphrase = prompt::offer_passphrase()?;
+        context.session.create_personal_key(passphrase.as_deref().map(String::as_str))?;
+    }
+    Ok(())
 }
 
 fn set_passphrase(arguments: &PassphraseArgs, context: &Context) -> Result<()> {

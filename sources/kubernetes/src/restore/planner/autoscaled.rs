@@ -53,7 +53,6 @@ pub(super) async fn keep_replicas(
         }
         if json_fields::copy(&now, &mut wanted, &pointer) {
             object.bytes = Arc::new(normalize::encode(&wanted));
-            object.backup.left_behind.push(format!("keeps the replica count that {name} manages"));
         }
         object.target.autoscaled_count = Some(pointer);
         let Some(live) = &seen.live else { continue };
