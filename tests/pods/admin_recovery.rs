@@ -102,17 +102,19 @@ fn shares_get_a_sole_admin_back_in() {
     let page = blocks(include_str!("../../docs/operations/admins-lost.md"));
     let follow = |step: usize| {
         let variables = "export STRONGROOM_USER_DIR=new NAMESPACE=strongroom ADMIN=admin-2";
-        scenario.run(&format!("{variables}\n{}", with_shares(&page[step].text, "keys")))
+        scenario
+            .attempt(&format!("{variables}\n{}", with_shares(&page[step].text, "keys")))
+            .success()
     };
     let watch = scenario
         .spawn(&format!(r#"kubectl get {SECRET} -w -o 'jsonpath={{.data}}{{"\n"}}' > versions"#));
     scenario.until_output("cat versions", "login-used");
-    assert!(follow(0).contains("as user admin-2 with the admin role"));
+    let login = follow(0);
+    assert!(login.stdout.contains("as user admin-2 with the admin role"), "{login:?}");
     drop(watch);
     assert!(!scenario.run(&format!("kubectl get {SECRET} -o yaml")).contains("admission."));
     assert!(scenario.run("strongroom finding list").contains("admin-recovered"));
-    follow(1);
-    follow(2);
+    let _ = (follow(1), follow(2));
     assert_restores(&scenario, "new");
 
     // A backup of the Secret has a request that was used, or has expired.
@@ -149,4 +151,9 @@ fn shares_get_a_sole_admin_back_in() {
     assert_eq!(items(&events).len(), 2, "{events}");
     assert_eq!(events[0]["actor"]["kind"], "console");
     assert!(!scenario.run("strongroom finding list").contains("admin-recovered"));
+
+    // The lost laptop's login ends.
+    let revoke = recommended(&login.stderr, "strongroom user revoke");
+    scenario.run(&format!("export STRONGROOM_USER_DIR=new\n{revoke}"));
+    assert_ne!(scenario.attempt("strongroom status").exit, 0);
 }

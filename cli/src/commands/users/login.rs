@@ -165,10 +165,19 @@ pub(crate) async fn run(arguments: LoginArgs, context: &Context) -> Result<()> {
         let flags = context.fleet_args().into_iter().map(|it| format!(" {}", shell::quoted(&it)));
         let (flags, name) = (flags.collect::<String>(), plain(&login.name));
         context.screen.warn(&format!(
-            "recovering admin access raised a critical finding. Inform the other admins, revoke lost \
-             logins (docs/operations/admins-lost.md), and run `strongroom finding clear --kind \
-             admin-recovered --subject {name}{flags}`"
+            "recovering admin access raised a critical finding. Inform the other admins, and run \
+             `strongroom finding clear --kind admin-recovered --subject {name}{flags}`"
         ));
+        let users = context.connect()?.list_users(false).await?.into_iter();
+        for user in
+            users.filter(|it| it.role == "admin" && it.state == "enrolled" && it.name != name)
+        {
+            let other = shell::quoted(&user.name);
+            context.screen.warn(&plain(&format!(
+                "{other} is still an admin. If that login's machine is lost, run `strongroom user \
+                 revoke {other}{flags}`"
+            )));
+        }
     }
     let mut output = LoginOutput { login, signers: None, missing: None, recovery: None };
     if let Some(holder) = &holder {

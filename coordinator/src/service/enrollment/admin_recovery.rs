@@ -98,7 +98,8 @@ impl ServiceContext {
         let remedy = format!(
             "if this was not authorized, run `strongroom user revoke {name}`, then rotate the \
              CA and the recovery key (`strongroom fleet authority rotate`, `strongroom key \
-             rotate`); otherwise, clear this finding"
+             rotate`); otherwise, revoke each login in `strongroom user list` whose machine is lost, and \
+             clear this finding"
         );
         let finding = FindingHandle::new(&ADMIN_RECOVERED, FindingScope::Fleet, name);
         let finding = finding.raise(message).with_remedy(remedy);

@@ -378,8 +378,10 @@ fn describe_revoked(RevokeOutput { login, access }: &RevokeOutput) -> String {
         ),
         (&login.unknown_tokens, "tokens of an unknown creator", "cluster token revoke ID"),
     ] {
-        let row =
-            format!("{what}: {}. To end one, run `strongroom {command}`", plain(&names.join(", ")));
+        let row = format!(
+            "{what}: {}. To end one that you do not know, run `strongroom {command}`",
+            plain(&names.join(", "))
+        );
         rows.extend((!names.is_empty()).then_some(("remains", row)));
     }
     if !login.was_known {
