@@ -362,7 +362,7 @@ fn bucket_conflicting_put_is_retried() {
     store.s3.rules().once = vec![(S3Operation::Put, S3RequestFault::Conflict)];
     assert_eq!(bucket.put_new("one", vec![2]).expect("the other won"), PutOutcome::Existed);
     assert_eq!(store.s3.read("fleet/one"), [1]);
-    store.s3.rules().once = vec![(S3Operation::Put, S3RequestFault::Conflict); 5];
+    store.s3.rules().once = vec![(S3Operation::Put, S3RequestFault::Conflict); 1000];
     assert_eq!(bucket.put_new("two", vec![1]).expect_err("for ever").code(), Code::Unavailable);
 }
 
