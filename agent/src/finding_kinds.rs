@@ -15,7 +15,8 @@ proto_types::finding_kinds! {
          is outside the file, fix it and send SIGHUP to the agent. The \
          finding clears automatically";
     /// A cluster's backups have failed for five minutes, although the coordinators and sources are
-    /// reachable, or its agent keeps dying during them. New changes are not backed up.
+    /// reachable. An agent that keeps dying during its backups raises it too. New changes are not
+    /// backed up.
     BACKUP_FAILING = "backup-failing", Critical, ByItself,
         "check the agent's log for the cause, such as a full bucket or a full disk under state_dir. \
          Then run `strongroom backup now --cluster NAME`";

@@ -32,9 +32,12 @@ pub(crate) fn crashing() -> v1::Finding {
         "the agent was killed or crashed at least {CRASH_LOOP_MIN} times before it could finish a \
          backup; the likely cause is its memory limit"
     );
-    let remedy = "raise the agent's memory limit (the Helm value resources.limits.memory), then run \
-                  `strongroom backup now --cluster NAME`; see docs/troubleshooting.md";
-    v1::Finding { remedy: remedy.to_owned(), ..raise(&BACKUP_FAILING, "crashes", message) }
+    let mut finding = raise(&BACKUP_FAILING, "crashes", message);
+    finding.remedy =
+        "raise the agent's memory limit (the Helm value resources.limits.memory), then \
+                      run `strongroom backup now --cluster NAME`; see docs/troubleshooting.md"
+            .to_owned();
+    finding
 }
 
 /// Builds the finding for a cluster that has had no complete backup for `hours`.
