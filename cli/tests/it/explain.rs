@@ -97,6 +97,8 @@ fn findings_are_raised_only_through_table_entries() {
     // These files define the rows and messages, or convert findings received from other components.
     let by_hand = [
         "backup/src/source/findings.rs",
+        // An acceptance is stored as a finding, but is never shown as one.
+        "coordinator/core/src/checklist.rs",
         "coordinator/core/src/codec/commands.rs",
         "coordinator/core/src/command/findings.rs",
         "coordinator/core/src/handlers/findings.rs",
