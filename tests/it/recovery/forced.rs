@@ -48,7 +48,7 @@ async fn recover_from_one_node_excludes_the_lost_nodes() {
     }
     // Their disks are kept, because they are restarted later.
     let refused = Cli::without_user().run(&force).await;
-    refused.assert_refused("nobody typed the name", Code::Conflict, &["\"\""]);
+    refused.assert_refused("no terminal", Code::InvalidArgument, &["--yes-i-lost-the-others"]);
     let mut page = Runbook::open(&fleet, "majority-lost.md", &[fleet.address(1)]);
     page.start(fleet.node(1)).await;
     page.run_on(fleet.node(1), &[]).await;
