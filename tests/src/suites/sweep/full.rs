@@ -22,7 +22,7 @@ const SKIPPED_COORDINATOR_FILES: [&str; 7] =
 /// All entries that an agent's directory may contain. Those that [`agent::sweep_directory`] does
 /// not cover are caches or state that is rebuilt, lists for users, or files that the product does
 /// not own.
-const KNOWN_AGENT_FILES: [&str; 19] = [
+const KNOWN_AGENT_FILES: [&str; 20] = [
     ".gitignore",
     "access.json",
     "kek.key",
@@ -32,6 +32,7 @@ const KNOWN_AGENT_FILES: [&str; 19] = [
     "head.json.lock",
     "cache",
     "controllers.json",
+    "crashes",
     "emptied.json",
     "losses.json",
     "tables.json",
