@@ -45,7 +45,6 @@ pub(super) struct Demo<'a> {
 #[derive(Debug, Clone, Default)]
 pub(super) struct DemoCluster {
     pub(super) name: String,
-    pub(super) id: String,
     /// Path of the agent's config file.
     pub(super) agent_config: PathBuf,
     /// Path of the agent's Unix socket.
@@ -114,11 +113,6 @@ impl<'a> Demo<'a> {
             None => Ok(()),
         };
         ui.and(agents).and(fleet)
-    }
-
-    /// Removes the state directory.
-    pub(super) fn remove(&self) -> Result<()> {
-        self.state.remove()
     }
 
     /// Prints the final summary.

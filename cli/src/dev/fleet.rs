@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use client::server::coordinator_files::CONFIG;
 use client::{Error, Result};
+use futures::future::join_all;
 use proto::fleet_client::{FleetClient, RetryPolicy};
 use proto::v1;
 use proto_types::Code;
@@ -84,7 +85,7 @@ impl DemoFleet {
             for server in servers.iter_mut().flatten() {
                 server.require_alive()?;
             }
-            match status(client).await {
+            match client::fleet::listing::full_status(client, false).await {
                 Ok(status) => Ok(Some(status).filter(&mut wanted)),
                 // Requests fail during a leader election.
                 Err(error) if error.code().is_retryable() => Ok(None),
@@ -94,8 +95,8 @@ impl DemoFleet {
         .await
     }
 
-    /// Waits for a leader and returns its zero-based index and term.
-    pub(super) async fn leader(&mut self) -> Result<(usize, u64)> {
+    /// Waits for a leader and returns its zero-based index.
+    pub(super) async fn leader(&mut self) -> Result<usize> {
         let status =
             self.wait_for("a leader", READY_DEADLINE, |status| status.leader_id != 0).await?;
         let at = usize::try_from(status.leader_id).unwrap_or(0).wrapping_sub(1);
@@ -108,7 +109,7 @@ impl DemoFleet {
                 ),
             ));
         }
-        Ok((at, status.term))
+        Ok(at)
     }
 
     /// Sends SIGKILL to a coordinator and waits for it to exit. Fails if it was not running.
@@ -124,51 +125,30 @@ impl DemoFleet {
         self.servers.iter_mut().flatten().try_for_each(ServerProcess::require_alive)
     }
 
-    /// Returns a coordinator's PID, for display.
-    pub(super) fn pid(&self, at: usize) -> Option<u32> {
-        self.servers[at].as_ref().and_then(ServerProcess::pid)
-    }
-
     /// Waits until a restarted coordinator has applied the leader's log and has every bundle that
     /// backups need.
-    pub(super) async fn wait_caught_up(&mut self, at: usize) -> Result<u64> {
+    pub(super) async fn wait_caught_up(&mut self, at: usize) -> Result<()> {
         let node_id = at as u64 + 1;
         let mut goal = None;
         let fact = format!("{} to catch up with the leader", COORDINATORS[at]);
-        let status = self
-            .wait_for(&fact, CATCH_UP_DEADLINE, |status| {
-                let leader = status.nodes.iter().find(|node| node.leader && node.reachable);
-                let Some(leader) = leader else { return false };
-                // Fix the target at the first poll, because the log may keep growing.
-                let goal = *goal.get_or_insert(leader.last_log_index);
-                let node = status.nodes.iter().find(|node| node.node_id == node_id);
-                node.is_some_and(|node| {
-                    node.reachable && node.applied_index >= goal && node.missing_bundles == 0
-                })
+        self.wait_for(&fact, CATCH_UP_DEADLINE, |status| {
+            let leader = status.nodes.iter().find(|node| node.leader && node.reachable);
+            let Some(leader) = leader else { return false };
+            // Fix the target at the first poll, because the log may keep growing.
+            let goal = *goal.get_or_insert(leader.last_log_index);
+            let node = status.nodes.iter().find(|node| node.node_id == node_id);
+            node.is_some_and(|node| {
+                node.reachable && node.applied_index >= goal && node.missing_bundles == 0
             })
-            .await?;
-        let node = status.nodes.iter().find(|node| node.node_id == node_id);
-        Ok(node.map_or(0, |node| node.applied_index))
+        })
+        .await?;
+        Ok(())
     }
 
     /// Gracefully stops all running coordinators in parallel. Fails if one had to be killed.
     pub(super) async fn stop_all(&mut self) -> Result<()> {
         let running: Vec<ServerProcess> =
             self.servers.iter_mut().filter_map(Option::take).collect();
-        let mut stopping = tokio::task::JoinSet::new();
-        for server in running {
-            stopping.spawn(server.stop());
-        }
-        let mut result = Ok(());
-        while let Some(stopped) = stopping.join_next().await {
-            if let Ok(Err(error)) = stopped {
-                result = Err(error);
-            }
-        }
-        result
+        join_all(running.into_iter().map(ServerProcess::stop)).await.into_iter().collect()
     }
-}
-
-async fn status(client: &FleetClient) -> Result<v1::GetStatusResponse> {
-    client::fleet::listing::full_status(client, false).await
 }

@@ -1,12 +1,13 @@
 //! `strongroom dev`: runs a demo fleet of three coordinator processes and their agents on loopback.
 //! `--tour` and `--once` demonstrate failover and disaster recovery by killing processes and
-//! deleting data.
+//! deleting data. The demo verifies nothing itself: it reports what the commands that it runs have
+//! verified, and fails if one of them fails.
 //!
 //! The driver holds every key, so it is only for evaluation and testing.
 
 mod demo;
 mod example_cluster;
-mod files;
+mod example_files;
 mod fleet;
 mod interactive;
 mod once;
@@ -80,7 +81,7 @@ pub(crate) async fn run(arguments: DevArgs, context: &Context) -> Result<()> {
     result?;
     stopped?;
     if arguments.clean {
-        demo.remove()?;
+        demo.state.remove()?;
     }
     demo.finish(&job)
 }

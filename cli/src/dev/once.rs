@@ -1,26 +1,20 @@
 //! `dev --once`: runs the demo non-interactively on a given directory. It succeeds only if every
-//! check passes.
+//! backup is complete, and every restore matches its backup.
 
 use std::ffi::OsStr;
-use std::fs::OpenOptions;
-use std::io::Write;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use client::{Error, Result};
-use proto_types::{ByteCount, Code};
+use proto_types::Code;
+use serde_json::json;
 
 use super::demo::Demo;
-use super::files::compare::TreeSnapshot;
-use super::files::copy;
-use super::steps::{DemoBackup, DemoRestoreKey, require_equal};
-use crate::output::count;
+use super::steps::DemoRestoreKey;
 
 /// Patterns for files that are treated as keys, broad enough to match some real manifests.
 const KEYS: [&str; 3] = ["**/*[Ss]ecret*", "**/*.key", "**/*unseal*"];
-/// Minimum number of items at which one changed file must produce a delta instead of a full
-/// manifest.
-const DELTA_ITEMS: u64 = 16;
+/// The name of the agent's source for the user's directory.
+const SOURCE: &str = "files";
 
 /// The source and output directories of a `--once` run.
 #[derive(Debug)]
@@ -38,22 +32,27 @@ impl OnceJob {
                 "{} is not a directory",
                 backup::text::escape::path(source)
             ))
-            .with_remedy("pass the directory to back up to --source"));
+            .with_remedy("pass the directory to back up to --source-dir"));
         }
         let source = source.canonicalize().map_err(|error| Error::io("resolve", source, &error))?;
+        if source.to_str().is_none() {
+            let path = backup::text::escape::path(&source);
+            return Err(Error::usage(format!("cannot back up {path}: its path is not UTF-8"))
+                .with_remedy("rename the directory, or pass a copy of it to --source-dir"));
+        }
         let out = resolve(out)?;
         let data = resolve(data)?;
         for (name, path) in [("--restore-to", &out), ("--data", &data)] {
             if path.starts_with(&source) {
                 return Err(Error::usage(format!(
-                    "{name} {} is inside --source, which must stay unchanged",
+                    "{name} {} is inside --source-dir, which must stay unchanged",
                     backup::text::escape::path(path)
                 ))
                 .with_remedy("choose a different directory"));
             }
         }
-        for (name, path) in [("--source", &source), ("--restore-to", &out)] {
-            if *path == data || (name == "--source" && path.starts_with(&data)) {
+        for (name, path) in [("--source-dir", &source), ("--restore-to", &out)] {
+            if *path == data || (name == "--source-dir" && path.starts_with(&data)) {
                 return Err(Error::usage(format!(
                     "{name} {} is inside --data, which the demo manages",
                     backup::text::escape::path(path)
@@ -67,7 +66,7 @@ impl OnceJob {
                 backup::text::escape::path(&source)
             );
             return Err(Error::new(Code::NothingMatches, message)
-                .with_remedy("pass a directory that contains files to --source"));
+                .with_remedy("pass a directory that contains files to --source-dir"));
         }
         let is_empty = std::fs::read_dir(&out).map_or(true, |mut entries| entries.next().is_none());
         if !is_empty || (out.exists() && !out.is_dir()) {
@@ -103,138 +102,29 @@ fn resolve(path: &Path) -> Result<PathBuf> {
 /// Runs all steps of the `--once` demo.
 pub(super) async fn run(job: &OnceJob, demo: &mut Demo<'_>) -> Result<()> {
     demo.start_fleet().await?;
-    let original = demo.copy_source(&job.source)?;
     let name = demo.next_cluster_name("once")?;
-    demo.enroll(&name, &KEYS).await?;
-    demo.start_agent().await?;
-    let first = demo.first_backup(&original).await?;
-    demo.check_keyless_commit_rejected().await?;
-    demo.change_one_file(&original)?;
-    demo.delta_backup(&original).await?;
-    let (newest, killed) = demo.kill_leader_during_upload().await?;
-    demo.restart_coordinator(killed).await?;
-    let latest = TreeSnapshot::read(&demo.state.path("source"))?;
-    demo.restore_first(&first, &job.out, &original).await?;
-    demo.restore_newest(&newest, &latest).await?;
-    let file = demo.export(&newest).await?;
-    demo.destroy_cluster().await?;
-    demo.recover_from_fleet(&newest, &latest).await?;
-    demo.recover_from_file(&file, &latest).await?;
-    demo.confirm_untouched(job, &original)
-}
+    // The user's directory is only read, so the failover's large file needs a second source.
+    let own = demo.state.path("source");
+    demo.state.destroy("source")?;
+    std::fs::create_dir(&own)
+        .and_then(|()| std::fs::write(own.join("README"), "The demo adds a large file here.\n"))
+        .map_err(|error| Error::io("create", &own, &error))?;
+    let sources = json!([
+        {"name": SOURCE, "kind": "directory", "path": job.source.to_string_lossy(), "keys": KEYS},
+        {"name": "demo", "kind": "directory", "path": own.to_string_lossy()},
+    ]);
+    demo.enroll(&name, sources).await?;
+    let first = demo.first_backup().await?;
+    let newest = demo.fail_over().await?;
 
-impl Demo<'_> {
-    /// Copies the source into the agent's source directory and returns a snapshot of the original.
-    fn copy_source(&mut self, from: &Path) -> Result<TreeSnapshot> {
-        self.reporter.begin("copying the source");
-        self.state.destroy("source")?;
-        let original = TreeSnapshot::read(from)?;
-        copy::copy_tree(from, &self.state.path("source"))?;
-        require_equal(&original, &self.state.path("source"))?;
-        let skipped = match original.skipped() {
-            0 => String::new(),
-            skipped => format!(" Skipped sockets, pipes and devices: {skipped}."),
-        };
-        self.reporter.report(&format!(
-            "Copied the source ({}, {}). The original is only read.{skipped}",
-            count(original.len(), "item"),
-            ByteCount::new(original.bytes())
-        ))?;
-        Ok(original)
-    }
-
-    pub(super) async fn first_backup(&mut self, source: &TreeSnapshot) -> Result<DemoBackup> {
-        self.reporter.begin("the first backup");
-        let backup = self.backup().await?;
-        self.reporter.report(&format!(
-            "Backed up {} as {} ({}). The agent encrypts each backup, so the \
-             coordinators cannot read it.",
-            count(source.len(), "item"),
-            backup.name,
-            ByteCount::new(backup.added_bytes)
-        ))?;
-        Ok(backup)
-    }
-
-    /// Changes the smallest file, or creates one if there is none.
-    fn change_one_file(&mut self, original: &TreeSnapshot) -> Result<()> {
-        self.reporter.begin("changing one file");
-        let source = self.state.path("source");
-        let name = original.smallest_file().unwrap_or_else(|| PathBuf::from("made-by-the-story"));
-        let path = source.join(&name);
-        let change = |error| Error::io("change", &path, &error);
-        if let Ok(metadata) = path.metadata() {
-            // The file may be read-only.
-            let mode = metadata.permissions().mode() | 0o200;
-            std::fs::set_permissions(&path, std::fs::Permissions::from_mode(mode))
-                .map_err(change)?;
-        }
-        let mut file = OpenOptions::new().create(true).append(true).open(&path).map_err(change)?;
-        file.write_all(b"\nchanged by the story\n").map_err(change)?;
-        self.reporter.report(&format!("Changed one file: {}", backup::text::escape::path(&name)))
-    }
-
-    /// Takes the second backup, and checks that it is incremental if the source is large enough.
-    async fn delta_backup(&mut self, original: &TreeSnapshot) -> Result<()> {
-        self.reporter.begin("the second backup");
-        let backup = self.backup().await?;
-        if original.len() >= DELTA_ITEMS && backup.form != "incremental" {
-            return Err(Error::new(
-                Code::Internal,
-                format!("expected {} to be incremental, but it is {}", backup.name, backup.form),
-            ));
-        }
-        self.reporter.report(&format!(
-            "Backup {} ({}) uploaded only the change: {}.",
-            backup.name,
-            backup.form,
-            ByteCount::new(backup.added_bytes)
-        ))
-    }
-
-    /// Restores the first backup to `out`, selecting it by time.
-    async fn restore_first(
-        &mut self,
-        first: &DemoBackup,
-        out: &Path,
-        original: &TreeSnapshot,
-    ) -> Result<()> {
-        self.reporter.begin("restoring the first point by its time");
-        let cluster = self.cluster.name.clone();
-        let selection = ["--cluster", &cluster, "--at", &first.committed].map(OsStr::new);
-        self.restore(&selection, out, DemoRestoreKey::Kek, original).await?;
-        self.reporter.report(&format!(
-            "Restored the state at {} to {}. It matches the original byte for byte.",
-            first.committed,
-            backup::text::escape::path(out)
-        ))
-    }
-
-    /// Restores the latest backup and compares it with `latest`.
-    async fn restore_newest(&mut self, newest: &DemoBackup, latest: &TreeSnapshot) -> Result<()> {
-        self.reporter.begin("restoring the newest point");
-        let to = self.clean_path("restored/newest")?;
-        let selection = [OsStr::new("--backup"), OsStr::new(&newest.name)];
-        self.restore(&selection, &to, DemoRestoreKey::Kek, latest).await?;
-        self.reporter.report(&format!(
-            "Restored {} ({}, {}). It matches the files that were backed up.",
-            newest.name,
-            count(latest.len(), "item"),
-            ByteCount::new(latest.bytes())
-        ))
-    }
-
-    /// Checks that the source is unchanged and that the output directory still matches it.
-    fn confirm_untouched(&mut self, job: &OnceJob, original: &TreeSnapshot) -> Result<()> {
-        self.reporter.begin("comparing at the end");
-        require_equal(original, &job.source)?;
-        require_equal(original, &job.out)?;
-        self.reporter.report(&format!(
-            "{} is unchanged, and {} matches it.",
-            backup::text::escape::path(&job.source),
-            backup::text::escape::path(&job.out)
-        ))
-    }
+    demo.reporter.begin("restoring the first backup");
+    let at = first.committed.as_str();
+    let selection = ["--cluster", name.as_str(), "--at", at, "--source", SOURCE].map(OsStr::new);
+    let result = demo.restore(&selection, &job.out, DemoRestoreKey::Kek).await?;
+    let out = backup::text::escape::path(&job.out);
+    demo.reporter.report(&format!("Restored the state at {at} to {out}. {result}"))?;
+    demo.destroy_and_recover(&newest).await?;
+    Ok(())
 }
 
 #[cfg(test)]

@@ -54,11 +54,6 @@ impl ServerProcess {
         Ok(Self { name: name.to_owned(), child, log: log.to_owned(), _stdin: stdin })
     }
 
-    /// Returns the PID, or `None` if the process has exited.
-    pub(super) fn pid(&self) -> Option<u32> {
-        self.child.id()
-    }
-
     /// Fails with the last log line if the process has exited unexpectedly.
     pub(super) fn require_alive(&mut self) -> Result<()> {
         match self.child.try_wait() {

@@ -57,7 +57,7 @@ impl<'a> DemoReporter<'a> {
     pub(super) fn begin(&mut self, step: &str) {
         step.clone_into(&mut self.step);
         self.activity.send_if_modified(|description| {
-            self.step().clone_into(description);
+            step.clone_into(description);
             false
         });
     }
@@ -71,20 +71,9 @@ impl<'a> DemoReporter<'a> {
         })
     }
 
-    /// Describes the current step for an error message. The step names in JSON output are stable.
+    /// Returns the name of the current step.
     pub(super) fn step(&self) -> &str {
-        match self.step.as_str() {
-            "a commit without its key bundle" => "checking that a backup without keys is rejected",
-            "losing the leader during an upload" => "killing the leader during an upload",
-            "bringing the killed coordinator back" => "restarting the killed coordinator",
-            "bringing one Secret back" => "restoring one Secret",
-            "exporting the newest point" => "exporting the latest backup",
-            "restoring the first point by its time" => "restoring the first backup",
-            "restoring the newest point" => "restoring the latest backup",
-            "losing the cluster" => "destroying the cluster",
-            "going on with a rebuilt cluster" => "rebuilding the cluster",
-            step => step,
-        }
+        &self.step
     }
 
     /// Reports a main event. Fails if standard output is closed.

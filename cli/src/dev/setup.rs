@@ -15,7 +15,6 @@ use coordinator::config::SharedFleetSettings;
 use proto::authority::{CertificateTerms, IntermediateCa, PrivateKey};
 use proto::env::Env;
 use proto::identity::{Identity, Principal, Role};
-use proto::tls::TlsFiles;
 use proto_types::{ClusterId, Code, FleetId, NodeId};
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
@@ -48,9 +47,7 @@ pub(super) fn resume_fleet(state: &DemoStateDir, env: &Env) -> Result<()> {
         coordinators.into_iter().chain([("operator", client::connection::config::FILE)])
     {
         let path = state.path(name).join(config);
-        let mut config: Value = toml::from_str(&read(&path)?).map_err(|error| {
-            Error::new(Code::InvalidConfig, format!("cannot parse the config of {name}: {error}"))
-        })?;
+        let mut config: Value = client::files::config::read(&path)?;
         let stem = format!("../{LEGACY_PKI}/{name}");
         config["tls"] = json!({
             "ca": format!("../{LEGACY_PKI}/ca.pem"),
@@ -125,12 +122,6 @@ fn write_missing(
         .map_err(|error| Error::io("write", &public, &error))
 }
 
-/// Returns the TLS files of the agent whose directory is in `root`.
-pub(super) fn agent_tls(root: &Path) -> TlsFiles {
-    let file = |name: &str| root.join("agent").join(name);
-    TlsFiles { ca: file("ca.pem"), certificate: file("agent.pem"), key: file("agent.key") }
-}
-
 /// Issues the certificate of the agent whose directory is in `root`.
 pub(super) fn certify_agent(
     state: &DemoStateDir,
@@ -140,10 +131,10 @@ pub(super) fn certify_agent(
 ) -> Result<()> {
     let (roots, ca) = load_ca(state)?;
     let (certificate, key) = issue(&ca, state.saved.fleet, Principal::Agent(cluster), env)?;
-    let files = agent_tls(root);
-    private::create(&files.ca, roots.as_bytes())?;
-    private::create(&files.certificate, certificate.as_bytes())?;
-    private::create(&files.key, key.as_bytes())
+    let directory = root.join("agent");
+    private::create(&directory.join("ca.pem"), roots.as_bytes())?;
+    private::create(&directory.join("agent.pem"), certificate.as_bytes())?;
+    private::create(&directory.join("agent.key"), key.as_bytes())
 }
 
 /// Writes `agent.toml` and returns its path. The agent uploads to the coordinator at index `first`
@@ -154,7 +145,7 @@ pub(super) fn write_agent_config(
     cluster: &str,
     socket: &Path,
     root: &Path,
-    source: Value,
+    sources: Value,
 ) -> Result<PathBuf> {
     let mut coordinators = state.addresses();
     coordinators.rotate_left(first);
@@ -167,7 +158,7 @@ pub(super) fn write_agent_config(
         "tls": {"ca": "ca.pem", "certificate": "agent.pem", "key": "agent.key"},
         // The demo triggers each backup explicitly.
         "backups": {"schedule": "never"},
-        "sources": [source],
+        "sources": sources,
     });
     let path = root.join("agent/agent.toml");
     write_config(&path, &config).map(|()| path)
@@ -180,7 +171,7 @@ pub(super) fn relocate_agent_config(
     socket: &Path,
 ) -> Result<()> {
     // The agent reports an invalid config.
-    let Ok(mut config) = toml::from_str::<Value>(&read(path)?) else { return Ok(()) };
+    let Ok(mut config) = client::files::config::read::<Value>(path) else { return Ok(()) };
     let key = format!("/operator/{RECOVERY_PUB}");
     let old_root = config["recovery_key"].as_str().and_then(|path| path.strip_suffix(&key));
     let Some(old_root) = old_root.map(PathBuf::from).filter(|old| old != state.root()) else {

@@ -8,7 +8,7 @@
 //! - `exports`: exported backups
 //! - `source`: the files that the agent backs up
 //! - `examples`: the objects and the agent of each simulated Kubernetes cluster
-//! - `restored`: restored files, for comparison
+//! - `restored`: restored files
 
 use std::fs::File;
 use std::path::{Path, PathBuf};

@@ -220,6 +220,10 @@ async fn dev_tour_runs_once_and_adds_no_problem() {
     let typed = suggested_commands(&printed);
     run_in_shell(&typed).await;
     assert!(directory.path().join("state/dev/restored/before/apps/berths/secret.yaml").is_file());
+    // The tour has restored the Secret without changing another file, and both recoveries agree.
+    let examples = binary::workspace().join("deploy/examples/harbour");
+    let compare = format!("diff -r -x incompressible.bin '{}' source", examples.display());
+    run_in_shell(&[typed[0], compare.as_str(), "diff -r source restored/after-the-loss"]).await;
     assert_only_problem_is_the_deletion(&typed, 6).await;
     stop_dev(dev, lines).await;
 

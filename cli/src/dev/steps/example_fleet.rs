@@ -8,8 +8,7 @@ use futures::future::try_join_all;
 use proto_types::Code;
 use serde_json::json;
 
-use super::events::{AGENT_READY, ServerLogs};
-use super::{string_field, wait_for_agent};
+use super::{events, string_field, wait_for_agent};
 use crate::dev::demo::{Demo, DemoCluster, INCIDENT_CLUSTER};
 use crate::dev::example_cluster::{ExampleCluster, KUBECONFIG};
 use crate::dev::state::RECOVERY_KEY;
@@ -42,7 +41,7 @@ impl Demo<'_> {
     /// Starts the example clusters and their agents, and creates the clusters that do not exist yet.
     pub(crate) async fn start_example_clusters(&mut self) -> Result<()> {
         self.reporter.begin("starting the example clusters");
-        let (leader, _) = self.fleet()?.leader().await?;
+        let leader = self.fleet()?.leader().await?;
         let clusters =
             CLUSTERS.map(|(name, labels, _)| self.register_example(name, labels, leader));
         let clusters = try_join_all(clusters).await?;
@@ -107,7 +106,7 @@ impl Demo<'_> {
         let source = json!({"kind": "kubernetes", "kubeconfig": format!("../{KUBECONFIG}"), "on_change": false});
         self.state.destroy(&directory)?;
         client::files::private::make_directory(&root)?;
-        match self.register(name, &root, source, &labels, leader).await {
+        match self.register(name, &root, json!([source]), &labels, leader).await {
             Err(error) if error.code() == Code::AlreadyExists => Ok(None),
             registered => registered.map(Some),
         }
@@ -155,11 +154,9 @@ impl Demo<'_> {
     /// does not report them as problems. Their backups remain.
     async fn revoke_destroyed_clusters(&self) -> Result<()> {
         // Only those runs write to this log, so it names none of the user's clusters.
-        let log = ServerLogs::new(vec![("agent".to_owned(), self.state.log("agent"))]);
-        let starts =
-            log.since(jiff::Timestamp::MIN).into_iter().filter(|it| it.name == AGENT_READY);
-        let destroyed: Vec<String> = starts
-            .filter_map(|it| it.text("cluster"))
+        let destroyed: Vec<String> = events::named(&self.state.log("agent"), "agent_ready")
+            .iter()
+            .filter_map(|it| it["cluster"].as_str().map(str::to_owned))
             .filter(|it| *it != self.cluster.name)
             .collect();
         if destroyed.is_empty() {

@@ -1,11 +1,10 @@
-//! The demo's steps. The basic ones are here: starting the fleet, enrolling a cluster, backup,
-//! restore and export.
+//! The demo's steps. The basic ones are here: starting the fleet, enrolling a cluster, backup
+//! and restore.
 
 mod disaster_recovery;
 mod events;
 mod example_fleet;
 mod failover;
-mod keyless_commit;
 mod web_ui;
 
 use std::ffi::{OsStr, OsString};
@@ -15,10 +14,10 @@ use std::time::Duration;
 use client::fleet::checklist::Precaution;
 use client::{Error, Result};
 use proto_types::{ByteCount, ClusterId, Code};
-use serde_json::{Value, json};
+use serde::Deserialize;
+use serde_json::Value;
 
 use super::demo::{Demo, DemoCluster, INCIDENT_CLUSTER};
-use super::files::compare::TreeSnapshot;
 use super::fleet::DemoFleet;
 use super::process::ServerProcess;
 use super::state::{COORDINATORS, LEGACY_PKI, RECOVERY_KEY};
@@ -30,16 +29,15 @@ const AGENT_DEADLINE: Duration = Duration::from_secs(60);
 /// Linux limits Unix socket paths to 107 bytes.
 const SOCKET_PATH_MAX: usize = 100;
 
-/// A backup made by the demo.
-#[derive(Debug, Clone)]
+/// The fields that the demo uses from the output of `backup now`.
+#[derive(Debug, Clone, Deserialize)]
 pub(super) struct DemoBackup {
     /// `CLUSTER@SEQUENCE`.
+    #[serde(rename = "point")]
     pub(super) name: String,
-    pub(super) sequence: u64,
     /// Commit time in RFC 3339 format, with milliseconds.
     pub(super) committed: String,
-    /// `full`, `incremental` or `unchanged`.
-    pub(super) form: &'static str,
+    items: u64,
     /// Encrypted bytes that the backup added.
     pub(super) added_bytes: u64,
 }
@@ -107,28 +105,27 @@ impl Demo<'_> {
     }
 
     /// Generates the agent's keys, registers the cluster, and writes the agent's certificate and
-    /// config.
-    pub(super) async fn enroll(&mut self, name: &str, keys: &[&str]) -> Result<()> {
+    /// config. Then starts the agent.
+    pub(super) async fn enroll(&mut self, name: &str, sources: Value) -> Result<()> {
         self.reporter.begin("enrolling the cluster");
         self.state.destroy("agent")?;
         let root = self.state.root().to_owned();
-        let path = root.join("source").to_string_lossy().into_owned();
-        let source = json!({"kind": "directory", "path": path, "keys": keys});
         // List the leader first, to exercise the hardest case: killing the coordinator that
         // receives the upload.
-        let (leader, _) = self.fleet()?.leader().await?;
-        self.cluster = self.register(name, &root, source, &[], leader).await?;
+        let leader = self.fleet()?.leader().await?;
+        self.cluster = self.register(name, &root, sources, &[], leader).await?;
         self.reporter
-            .detail(&format!("Registered cluster {name} with the signing key of its agent."))
+            .detail(&format!("Registered cluster {name} with the signing key of its agent."))?;
+        self.start_agent().await
     }
 
-    /// Sets up a cluster with one source. Its `agent` directory is in `root`, and its agent
+    /// Sets up a cluster with a list of sources. Its `agent` directory is in `root`, and its agent
     /// prefers the coordinator at index `leader`.
     pub(super) async fn register(
         &self,
         name: &str,
         root: &Path,
-        source: Value,
+        sources: Value,
         labels: &[&str],
         leader: usize,
     ) -> Result<DemoCluster> {
@@ -137,15 +134,10 @@ impl Demo<'_> {
             [OsStr::new("agent"), OsStr::new("init"), OsStr::new("--dir"), directory.as_os_str()];
         self.runner.run(arguments).await?;
         let signing_key = directory.join("signing.key");
-        let arguments = [
-            OsStr::new("cluster"),
-            OsStr::new("register"),
-            OsStr::new(name),
-            OsStr::new("--signing-key"),
-            signing_key.as_os_str(),
-        ];
+        let command = ["cluster", "register", name, "--signing-key"].map(OsStr::new);
+        let arguments = command.into_iter().chain([signing_key.as_os_str()]);
         let labels = labels.iter().flat_map(|label| ["--label", label]).map(OsStr::new);
-        let registered = self.runner.run(arguments.into_iter().chain(labels)).await?;
+        let registered = self.runner.run(arguments.chain(labels)).await?;
         let id = string_field(&registered, "cluster_id")?;
         let cluster = id.parse::<ClusterId>().map_err(|error| {
             Error::new(
@@ -156,14 +148,14 @@ impl Demo<'_> {
         setup::certify_agent(&self.state, cluster, root, &self.context.env)?;
         let socket = self.socket_path(root)?;
         let agent_config =
-            setup::write_agent_config(&self.state, leader, name, &socket, root, source)?;
-        Ok(DemoCluster { name: name.to_owned(), id, agent_config, socket })
+            setup::write_agent_config(&self.state, leader, name, &socket, root, sources)?;
+        Ok(DemoCluster { name: name.to_owned(), agent_config, socket })
     }
 
     /// Returns a cluster that an earlier run registered in `root`.
     pub(super) fn existing_cluster(&self, name: &str, root: &Path) -> Result<DemoCluster> {
         let (agent_config, socket) = (root.join("agent/agent.toml"), self.socket_path(root)?);
-        Ok(DemoCluster { name: name.to_owned(), id: String::new(), agent_config, socket })
+        Ok(DemoCluster { name: name.to_owned(), agent_config, socket })
     }
 
     /// Returns the agent's socket path: in the agent's directory if short enough, otherwise in a
@@ -194,18 +186,23 @@ impl Demo<'_> {
         ServerProcess::start(&self.exe, name, arguments, &self.state.log(name))
     }
 
-    /// Stops the agent process, if it is running.
-    pub(super) async fn stop_agent(&mut self) -> Result<()> {
-        match self.agent.take() {
-            Some(agent) => agent.stop().await,
-            None => Ok(()),
-        }
+    /// Runs `backup now` and waits for the acknowledgment. An incomplete backup is an error.
+    pub(super) async fn backup(&self) -> Result<DemoBackup> {
+        DemoBackup::read(self.runner.run(self.backup_arguments(&[])).await?)
     }
 
-    /// Runs `backup now` and waits for the acknowledgment.
-    pub(super) async fn backup(&self) -> Result<DemoBackup> {
-        let answer = self.runner.run(self.backup_arguments(&[])).await?;
-        DemoBackup::read(&answer)
+    /// Takes the cluster's first backup, and reports it.
+    pub(super) async fn first_backup(&mut self) -> Result<DemoBackup> {
+        self.reporter.begin("the first backup");
+        let backup = self.backup().await?;
+        self.reporter.report(&format!(
+            "Backed up {} as {} ({}). The agent encrypts each backup, so the coordinators cannot \
+             read it.",
+            count(backup.items, "item"),
+            backup.name,
+            ByteCount::new(backup.added_bytes)
+        ))?;
+        Ok(backup)
     }
 
     /// Returns the `backup now` arguments for the demo's agent.
@@ -216,24 +213,14 @@ impl Demo<'_> {
         arguments
     }
 
-    /// Restores and compares the result with `expected`, without reporting progress.
+    /// Runs `restore`, which compares what it wrote with the backup and fails on a difference.
+    /// Returns a sentence with the result of that comparison.
     pub(super) async fn restore(
         &self,
         selection: &[&OsStr],
         to: &Path,
         with: DemoRestoreKey,
-        expected: &TreeSnapshot,
-    ) -> Result<()> {
-        self.run_restore(selection, to, with).await?;
-        require_equal(expected, to)
-    }
-
-    pub(super) async fn run_restore(
-        &self,
-        selection: &[&OsStr],
-        to: &Path,
-        with: DemoRestoreKey,
-    ) -> Result<Value> {
+    ) -> Result<String> {
         let (flag, key) = match with {
             DemoRestoreKey::Kek => ("--kek", self.state.path("agent").join("kek.key")),
             DemoRestoreKey::RecoveryKey => {
@@ -244,29 +231,11 @@ impl Demo<'_> {
         arguments.extend(selection);
         arguments.extend([OsStr::new("--to"), to.as_os_str()]);
         arguments.extend([OsStr::new(flag), key.as_os_str()]);
-        self.runner.run(arguments).await
-    }
-
-    /// Exports a backup to a file.
-    pub(super) async fn export(&mut self, backup: &DemoBackup) -> Result<PathBuf> {
-        self.reporter.begin("exporting the newest point");
-        let file = self.state.path("exports").join(format!("{}.strongroom", backup.name));
-        let arguments = [
-            OsStr::new("backup"),
-            OsStr::new("export"),
-            OsStr::new("--backup"),
-            OsStr::new(&backup.name),
-            OsStr::new("--out"),
-            file.as_os_str(),
-        ];
-        self.runner.run(arguments).await?;
-        let bytes = file.metadata().map_or(0, |metadata| metadata.len());
-        self.reporter.detail(&format!(
-            "Exported {} to an encrypted file of {}.",
-            backup.name,
-            ByteCount::new(bytes)
-        ))?;
-        Ok(file)
+        let answer = self.runner.run(arguments).await?;
+        let compared = answer["report"]["compared"].as_u64().ok_or_else(|| {
+            Error::new(Code::Internal, "the output of `restore` has no number of compared items")
+        })?;
+        Ok(format!("Compared {} with the backup: no differences.", count(compared, "item")))
     }
 }
 
@@ -288,19 +257,9 @@ async fn wait_for_agent(agent: &mut ServerProcess, socket: &Path, backups: u64) 
 
 impl DemoBackup {
     /// Parses the JSON output of `backup now`.
-    pub(super) fn read(answer: &Value) -> Result<Self> {
-        let flag = |name: &str| answer.get(name).and_then(Value::as_bool).unwrap_or(false);
-        let number = |name: &str| answer.get(name).and_then(Value::as_u64).unwrap_or(0);
-        Ok(Self {
-            name: string_field(answer, "point")?,
-            sequence: number("sequence"),
-            committed: string_field(answer, "committed")?,
-            form: match (flag("unchanged"), flag("full")) {
-                (true, _) => "unchanged",
-                (false, true) => "full",
-                (false, false) => "incremental",
-            },
-            added_bytes: number("added_bytes"),
+    fn read(answer: Value) -> Result<Self> {
+        serde_json::from_value(answer).map_err(|error| {
+            Error::new(Code::Internal, format!("cannot parse the output of `backup now`: {error}"))
         })
     }
 }
@@ -310,26 +269,4 @@ fn string_field(answer: &Value, name: &str) -> Result<String> {
     answer.get(name).and_then(Value::as_str).map(str::to_owned).ok_or_else(|| {
         Error::new(Code::Internal, format!("the command's output has no field {name:?}"))
     })
-}
-
-/// Fails with the first few differences if the tree at `found` differs from `expected`.
-pub(super) fn require_equal(expected: &TreeSnapshot, found: &Path) -> Result<()> {
-    let differences = expected.differences(&TreeSnapshot::read(found)?);
-    if differences.is_empty() {
-        return Ok(());
-    }
-    let first: Vec<String> = differences
-        .iter()
-        .take(5)
-        .map(|difference| format!("{} {}", difference.path, difference.what))
-        .collect();
-    Err(Error::new(
-        Code::NotEqual,
-        format!(
-            "{} differs from the backup in {}: {}",
-            backup::text::escape::path(found),
-            count(differences.len() as u64, "place"),
-            first.join("; ")
-        ),
-    ))
 }

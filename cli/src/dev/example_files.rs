@@ -9,7 +9,7 @@ macro_rules! files {
     ($($path:literal)*) => {
         &[$((
             $path,
-            include_bytes!(concat!("../../../../deploy/examples/harbour/", $path)),
+            include_bytes!(concat!("../../../deploy/examples/harbour/", $path)),
         ),)*]
     };
 }
@@ -38,14 +38,14 @@ const FILES: &[(&str, &[u8])] = files! {
 };
 
 /// Patterns for the files that contain keys, as listed in the examples' README.
-pub(crate) const KEYS: [&str; 2] = ["**/*secret*.yaml", "**/unseal-keys.yaml"];
+pub(super) const KEYS: [&str; 2] = ["**/*secret*.yaml", "**/unseal-keys.yaml"];
 /// The Secret that the demo changes and restores.
-pub(crate) const SECRET: &str = "apps/berths/secret.yaml";
+pub(super) const SECRET: &str = "apps/berths/secret.yaml";
 /// The original password in that Secret and its replacement.
-pub(crate) const PASSWORD: (&str, &str) = ("fake-password-november", "fake-password-december");
+pub(super) const PASSWORD: (&str, &str) = ("fake-password-november", "fake-password-december");
 
 /// Writes the example cluster's files under `directory`, which must not exist.
-pub(crate) fn write(directory: &Path) -> Result<()> {
+pub(super) fn write(directory: &Path) -> Result<()> {
     for (name, content) in FILES {
         let path = directory.join(name);
         let parent = path.parent().unwrap_or(directory);
@@ -56,7 +56,7 @@ pub(crate) fn write(directory: &Path) -> Result<()> {
 }
 
 /// Replaces text in an example file.
-pub(crate) fn replace(path: &Path, old: &str, new: &str) -> Result<()> {
+pub(super) fn replace(path: &Path, old: &str, new: &str) -> Result<()> {
     let text = std::fs::read_to_string(path).map_err(|error| Error::io("read", path, &error))?;
     std::fs::write(path, text.replace(old, new)).map_err(|error| Error::io("change", path, &error))
 }
@@ -64,22 +64,14 @@ pub(crate) fn replace(path: &Path, old: &str, new: &str) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::dev::files::compare::TreeSnapshot;
 
     #[test]
     fn every_example_file_is_built_in() {
         let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/examples/harbour");
-        let directory = tempfile::tempdir().unwrap();
-        let written = directory.path().join("harbour");
-        write(&written).unwrap();
-        let differences = TreeSnapshot::read(&examples)
-            .unwrap()
-            .differences(&TreeSnapshot::read(&written).unwrap());
-        let wrong: Vec<_> = differences
-            .into_iter()
-            .filter(|d| !d.what.contains("modified") && !d.what.contains("mode"))
-            .collect();
-        assert_eq!(wrong, []);
+        let entries = walkdir::WalkDir::new(&examples).sort_by_file_name().into_iter();
+        let files = entries.map(|entry| entry.unwrap().into_path()).filter(|path| path.is_file());
+        let built_in: Vec<_> = FILES.iter().map(|(name, _)| examples.join(name)).collect();
+        assert_eq!(files.collect::<Vec<_>>(), built_in);
     }
 
     #[test]
