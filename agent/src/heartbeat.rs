@@ -197,8 +197,6 @@ impl AgentHeartbeatSender {
                 }
                 answer.held
             }
-            // Older coordinators never put an agent on standby.
-            Err(error) if error.code() == Code::UnsupportedVersion => String::new(),
             Err(error) => {
                 self.with(|activity| activity.error = Some(error.code()));
                 return Err(error.into());

@@ -508,9 +508,7 @@ impl GuardHost for LocalAgentService {
     }
 
     fn list_open_findings(&self) -> BoxFuture<'_, Result<Vec<v1::Finding>, ApiError>> {
-        Box::pin(async {
-            Ok(self.engine.lock().await.findings().list_open().await?.unwrap_or_default())
-        })
+        Box::pin(async { self.engine.lock().await.findings().list_open().await })
     }
 
     fn record_restore(

@@ -15,7 +15,7 @@ use crate::{certificate_time, cli_flags};
 /// The `ErrorInfo.domain` of all strongroom errors.
 pub const ERROR_DOMAIN: &str = "strongroom";
 
-/// The keys of an error's details. Older servers send none of them.
+/// The keys of an error's details.
 pub mod detail {
     /// The message without flags and without advice for the command line.
     pub const CAUSE: &str = "cause";

@@ -11,7 +11,7 @@ use backup::source::{
 };
 use bundle::{BundleIdentity, Kek, Keyring, SigningKey};
 use proto::env::Env;
-use proto_types::{BundleFormat, ClusterId, Epoch, FleetId, LogTime, Sequence};
+use proto_types::{ClusterId, Epoch, FleetId, LogTime, Sequence};
 use sha2::{Digest, Sha256};
 use source_directory::{DirectoryConfig, DirectorySource};
 
@@ -96,7 +96,6 @@ async fn fixed_key_values_are_stored_as_secrets_and_reported() {
     let keyring = Arc::new(Keyring::create(0, &kek, &signing, LogTime::ZERO, &*env.random));
     let entries = list_all(&*source).unwrap().0;
     let input = EncryptInput {
-        format: BundleFormat::V2,
         env,
         keyring: keyring.clone(),
         identity: BundleIdentity {

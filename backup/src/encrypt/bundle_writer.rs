@@ -69,7 +69,6 @@ struct WriterThread<'scope> {
 pub(super) struct BundleWriter<'scope, 'env> {
     scope: &'scope Scope<'scope, 'env>,
     input: &'env EncryptInput,
-    format: BundleFormat,
     /// The estimated number of blobs.
     blobs: usize,
     written: Vec<WrittenBundle>,
@@ -81,10 +80,9 @@ impl<'scope, 'env> BundleWriter<'scope, 'env> {
     pub(super) fn new(
         scope: &'scope Scope<'scope, 'env>,
         input: &'env EncryptInput,
-        format: BundleFormat,
         blobs: usize,
     ) -> Self {
-        Self { scope, input, format, blobs, written: Vec::new(), current: None }
+        Self { scope, input, blobs, written: Vec::new(), current: None }
     }
 
     /// Appends blobs in order, to a new bundle if the current one is full.
@@ -100,13 +98,13 @@ impl<'scope, 'env> BundleWriter<'scope, 'env> {
         {
             split.full_bundles.send(full).map_err(|_| EncryptError::Canceled)?;
         }
-        let (scope, format, blobs) = (self.scope, self.format, self.blobs);
+        let (scope, blobs) = (self.scope, self.blobs);
         let number = self.written.len();
         let current = self.current.get_or_insert_with(|| {
             // Unbuffered, so that the encrypting side bounds the data in flight.
             let (batches, receiver) = sync_channel::<Vec<EncryptedGroup>>(0);
             let groups = receiver.into_iter().flatten();
-            let thread = scope.spawn(move || write(input, format, number, groups, blobs));
+            let thread = scope.spawn(move || write(input, number, groups, blobs));
             WriterThread { batches, thread, bytes: 0 }
         });
         let records = batch.iter().flat_map(EncryptedGroup::blobs);
@@ -144,14 +142,13 @@ impl<'scope, 'env> BundleWriter<'scope, 'env> {
         if batch.is_empty() {
             return Ok(Vec::new());
         }
-        Ok(vec![write(self.input, self.format, 0, batch, self.blobs)?])
+        Ok(vec![write(self.input, 0, batch, self.blobs)?])
     }
 }
 
 /// Writes the bundle with this number. `blobs` is the estimated number of blobs.
 fn write(
     input: &EncryptInput,
-    format: BundleFormat,
     number: usize,
     groups: impl IntoIterator<Item = EncryptedGroup>,
     blobs: usize,
@@ -161,7 +158,8 @@ fn write(
         _ => input.spool.with_extension(number.to_string()),
     };
     let buffer = Buffer::with_capacity(BUFFER_BYTES, crate::files::create_private(&path)?);
-    let mut encryptor = ConfigEncryptor::new(format, buffer, &input.keyring, input.identity)?;
+    let mut encryptor =
+        ConfigEncryptor::new(BundleFormat::NEWEST, buffer, &input.keyring, input.identity)?;
     let mut positions = Vec::with_capacity(blobs);
     for group in groups {
         for BlobRef { offset, sealed_len, .. } in encryptor.append_group(&group)? {

@@ -6,7 +6,6 @@
 
 mod bundle_writer;
 mod error;
-mod format;
 pub mod item_collector;
 pub mod known_blobs;
 mod worker;
@@ -23,7 +22,7 @@ use bundle::{
     Piece,
 };
 use proto::env::Env;
-use proto_types::{BundleFormat, lock};
+use proto_types::lock;
 use zeroize::Zeroizing;
 
 use crate::encrypt::bundle_writer::{BlobPosition, BundleWriter};
@@ -56,8 +55,6 @@ pub type SourceReadList = (Arc<dyn Source>, Vec<Entry>);
 
 /// Inputs of the encryption pipeline.
 pub struct EncryptInput {
-    /// The newest format that the config bundle may have.
-    pub format: BundleFormat,
     pub env: Env,
     pub keyring: Arc<Keyring>,
     pub identity: BundleIdentity,
@@ -131,7 +128,6 @@ type Batch = (u64, Result<EncryptedBatch, bundle::SealError>);
 
 struct EncryptPipeline<'scope, 'env> {
     input: &'env EncryptInput,
-    format: BundleFormat,
     collectors: Vec<ItemCollector>,
     source_issues: Vec<SourceIssues>,
     lost: Vec<bool>,
@@ -164,10 +160,8 @@ impl<'scope, 'env> EncryptPipeline<'scope, 'env> {
     ) -> Self {
         let (sender, receiver) = sync_channel(BATCHES_IN_FLIGHT);
         let entries = sources.iter().map(|(_, entries)| entries.len()).sum();
-        let format = format::choose(input.format, sources.iter().flat_map(|(_, entries)| entries));
         Self {
             input,
-            format,
             collectors: sources
                 .iter()
                 .map(|(_, e)| ItemCollector::with_capacity(e.len()))
@@ -186,7 +180,7 @@ impl<'scope, 'env> EncryptPipeline<'scope, 'env> {
             encrypted: 0,
             sender,
             receiver,
-            writer: BundleWriter::new(scope, input, format, entries),
+            writer: BundleWriter::new(scope, input, entries),
             event: ProgressEvent {
                 bytes_total: input.bytes_total,
                 items_changed: entries as u64,
@@ -202,7 +196,7 @@ impl<'scope, 'env> EncryptPipeline<'scope, 'env> {
         entry: Entry,
     ) -> Result<(), EncryptError> {
         let item = self.collectors[index].begin(source.name(), entry.kind);
-        self.group = DictionaryGroup::of(index, &entry).filter(|_| self.format >= BundleFormat::V4);
+        self.group = DictionaryGroup::of(index, &entry);
         let result = self.read_entry(index, item, source, &entry)?;
         if let Err(error) = result {
             self.collectors[index].mark_missed(item);
@@ -412,7 +406,6 @@ impl<'scope, 'env> EncryptPipeline<'scope, 'env> {
 
     fn worker(&self) -> EncryptWorker {
         EncryptWorker {
-            format: self.format,
             keyring: self.input.keyring.clone(),
             identity: self.input.identity,
             known: self.input.known.clone(),

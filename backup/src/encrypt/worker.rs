@@ -57,7 +57,6 @@ pub(super) struct EncryptedBatch {
 }
 
 pub(super) struct EncryptWorker {
-    pub(super) format: BundleFormat,
     pub(super) keyring: Arc<Keyring>,
     pub(super) identity: BundleIdentity,
     pub(super) known: Arc<KnownBlobs>,
@@ -70,7 +69,7 @@ impl EncryptWorker {
     /// delivered.
     pub(super) fn encrypt(self, jobs: Vec<EncryptJob>) -> Result<EncryptedBatch, SealError> {
         let BundleIdentity { fleet, cluster, .. } = self.identity;
-        let mut encryptor = BlobEncryptor::new(self.format, &self.keyring, fleet, cluster);
+        let mut encryptor = BlobEncryptor::new(BundleFormat::NEWEST, &self.keyring, fleet, cluster);
         let random = &*self.env.random;
         let (mut ids, mut separate) = (Vec::new(), Vec::new());
         let mut similar: BTreeMap<_, Vec<_>> = BTreeMap::new();

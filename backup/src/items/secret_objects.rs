@@ -12,12 +12,6 @@ pub fn is_secret_object(path: &[u8]) -> bool {
     path.starts_with(b"core/Secret/") || path.starts_with(b"core/ConfigMap/") && has_helm_name(path)
 }
 
-/// Returns whether the object at this item path is a Helm release record in a Secret, whose value
-/// is base64-encoded twice.
-pub(crate) fn is_helm_secret(path: &[u8]) -> bool {
-    path.starts_with(b"core/Secret/") && has_helm_name(path)
-}
-
 /// Returns the release and the revision, if the object at this item path is a Helm release record.
 pub fn helm_revision(path: &[u8]) -> Option<(&str, u64)> {
     let name = str::from_utf8(path).ok().filter(|_| is_secret_object(path))?.rsplit('/').next()?;

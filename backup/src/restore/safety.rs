@@ -17,7 +17,7 @@ use bundle::{
 };
 use proto::env::Env;
 use proto_types::env::Random;
-use proto_types::{BundleFormat, BundleId, BundleKind, Code, LogTime};
+use proto_types::{BundleId, BundleKind, Code, LogTime};
 
 use super::{JournalRecord, RestoreError};
 use crate::encrypt::{self, EncryptError, EncryptInput, EncryptOutput};
@@ -127,8 +127,6 @@ impl SafetyFile {
         let mut spool = OsString::from(&out);
         spool.push(".spool");
         let input = EncryptInput {
-            // Use the oldest format, so that older versions can read the file.
-            format: BundleFormat::V1,
             env: env.clone(),
             keyring,
             identity,

@@ -33,8 +33,7 @@ pub struct FleetBackupStore {
     signing_key: SigningPublicKey,
     lease: ReadLease,
     offered_as: RecencyClaim,
-    /// `None` if the coordinator is too old to send data ahead.
-    cache: Option<PrefetchCache>,
+    cache: PrefetchCache,
 }
 
 impl FleetBackupStore {
@@ -51,18 +50,9 @@ impl FleetBackupStore {
         let missing = |what: &str| {
             ApiError::new(Code::Internal, format!("the coordinator's response has no {what}"))
         };
-        let opening =
-            ReadLease::take_with_backup(client.clone(), lookup(cluster, selector), purpose);
-        let (response, lease, cache) = match opening.await {
-            Ok((lease, v1::OpenBackupResponse { backup, bundles, .. })) => {
-                let backup = backup.ok_or_else(|| missing("backup"))?;
-                (backup, Some(lease), Some(PrefetchCache::new(bundles)))
-            }
-            Err(error) if error.code() == Code::UnsupportedVersion => {
-                (get_point(&client, cluster, selector).await?, None, None)
-            }
-            Err(error) => return Err(error.into()),
-        };
+        let (lease, v1::OpenBackupResponse { backup, bundles, .. }) =
+            ReadLease::take(client.clone(), lookup(cluster, selector), purpose).await?;
+        let response = backup.ok_or_else(|| missing("backup"))?;
         let fleet = FleetId::from_slice(&response.fleet_id)?;
         let expected = client.fleet();
         if fleet != expected {
@@ -95,10 +85,7 @@ impl FleetBackupStore {
             });
         }
         let signing_key = SigningPublicKey::from_slice(&about.signing_key)?;
-        let lease = match lease {
-            Some(lease) => lease,
-            None => take_lease(&client, &info, purpose).await?,
-        };
+        let cache = PrefetchCache::new(bundles);
         Ok(Self { client, info, signing_key, lease, offered_as: selector.offered_as(), cache })
     }
 
@@ -120,7 +107,7 @@ impl FleetBackupStore {
             end: (length > 0).then(|| offset.saturating_add(length)),
             skips_verification,
             accepts_damage: skips_verification,
-            prefetched: self.cache.as_ref().and_then(|it| it.take((bundle, offset, length))),
+            prefetched: self.cache.take((bundle, offset, length)),
             stream: None,
             address: Arc::default(),
             stalled_attempts: 0,
@@ -130,28 +117,6 @@ impl FleetBackupStore {
             Ok(reading.next().await?.map(|chunk| (chunk, reading)))
         })
         .boxed()
-    }
-}
-
-/// Acquires a lease with a call of its own, for a coordinator without `OpenBackup`.
-async fn take_lease(
-    client: &Arc<FleetClient>,
-    info: &BackupInfo,
-    purpose: ReadPurpose,
-) -> Result<ReadLease, ApiError> {
-    let request = v1::OpenReadLeaseRequest {
-        cluster_name: info.cluster_name.clone(),
-        sequence: info.sequence.get(),
-        purpose: purpose.into(),
-        ..Default::default()
-    };
-    match ReadLease::take(client.clone(), request.clone()).await {
-        // Older coordinators know a plain read only as a drill.
-        Err(error) if purpose == ReadPurpose::Read && error.code() == Code::InvalidArgument => {
-            let purpose = ReadPurpose::Drill.into();
-            ReadLease::take(client.clone(), v1::OpenReadLeaseRequest { purpose, ..request }).await
-        }
-        taken => taken,
     }
 }
 
@@ -166,20 +131,6 @@ fn lookup(cluster: &str, selector: BackupSelector) -> v1::GetPointRequest {
         }),
         stale: false,
     }
-}
-
-async fn get_point(
-    client: &FleetClient,
-    cluster: &str,
-    selector: BackupSelector,
-) -> Result<v1::GetPointResponse, ApiError> {
-    let request = lookup(cluster, selector);
-    client
-        .call("finding the backup", |channel| {
-            let request = request.clone();
-            async move { CatalogClient::new(channel).get_point(request).await }
-        })
-        .await
 }
 
 /// Places a hold on a backup until the given time.
@@ -231,9 +182,7 @@ impl BackupStore for FleetBackupStore {
     }
 
     fn prefetch(&self, ranges: &[ByteRange]) {
-        if let Some(cache) = &self.cache {
-            cache.prefetch(&self.client, ranges);
-        }
+        self.cache.prefetch(&self.client, ranges);
     }
 
     fn reserve_large_window(&self) -> Option<OwnedSemaphorePermit> {
@@ -242,9 +191,7 @@ impl BackupStore for FleetBackupStore {
 
     fn report_damaged(&self, bundle: BundleId) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            if let Some(cache) = &self.cache {
-                cache.clear();
-            }
+            self.cache.clear();
             self.client.fail_over();
             // Reading the whole bundle makes the coordinator verify its copy and repair it from a
             // peer.
@@ -339,7 +286,11 @@ impl ResumableBundleRead<'_> {
     /// Returns whether the backup no longer exists.
     async fn is_pruned(&mut self) -> bool {
         let FleetBackupStore { client, info, .. } = self.store;
-        let found = get_point(client, &info.cluster_name, BackupSelector::Sequence(info.sequence));
+        let request = lookup(&info.cluster_name, BackupSelector::Sequence(info.sequence));
+        let found = client.call("finding the backup", |channel| {
+            let request = request.clone();
+            async move { CatalogClient::new(channel).get_point(request).await }
+        });
         found.await.is_err_and(|error| error.code() == Code::PointNotFound)
     }
 

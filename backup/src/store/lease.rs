@@ -69,32 +69,17 @@ struct ReadLeaseState {
 }
 
 /// The result of a call that opens a lease.
-struct AcquiredLease<T> {
+struct AcquiredLease {
     /// The request that opens the lease again.
     request: v1::OpenReadLeaseRequest,
     opened: v1::OpenReadLeaseResponse,
     /// The rest of the response.
-    output: T,
+    output: v1::OpenBackupResponse,
 }
 
 impl ReadLease {
-    /// Acquires a lease. `request` names the backup and the purpose of the read.
+    /// Finds a backup and acquires its lease in one call.
     pub(super) async fn take(
-        client: Arc<FleetClient>,
-        request: v1::OpenReadLeaseRequest,
-    ) -> Result<Self, ApiError> {
-        let request = v1::OpenReadLeaseRequest { ttl_ms: TTL_MS, ..request };
-        let connection = client.clone();
-        let acquire = async move {
-            let opened = open(&connection, &request).await?;
-            Ok(AcquiredLease { request, opened, output: () })
-        };
-        Self::keep(client, Box::pin(acquire)).await.map(|(lease, ())| lease)
-    }
-
-    /// Finds a backup and acquires its lease in one call. Fails with `UNSUPPORTED_VERSION` if the
-    /// coordinator is too old for that.
-    pub(super) async fn take_with_backup(
         client: Arc<FleetClient>,
         lookup: v1::GetPointRequest,
         purpose: v1::ReadPurpose,
@@ -128,10 +113,10 @@ impl ReadLease {
     }
 
     /// Starts the task that runs `acquire`, and then renews and releases the lease.
-    async fn keep<T: Send + 'static>(
+    async fn keep(
         client: Arc<FleetClient>,
-        acquire: BoxFuture<'static, Result<AcquiredLease<T>, ApiError>>,
-    ) -> Result<(Self, T), ApiError> {
+        acquire: BoxFuture<'static, Result<AcquiredLease, ApiError>>,
+    ) -> Result<(Self, v1::OpenBackupResponse), ApiError> {
         let handle = LeaseHandle::default();
         let release_on_drop = handle.release_requested.clone().drop_guard();
         let (release_requested, finished) =

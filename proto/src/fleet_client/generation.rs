@@ -37,8 +37,7 @@ impl Generation {
         matches!((self.restored, other.restored), (Some(at), Some(other)) if at > other)
     }
 
-    /// Reads the generation from response metadata. Returns `None` for an older release or a fleet
-    /// that is still empty.
+    /// Reads the generation from response metadata. Returns `None` for a fleet that is still empty.
     pub fn of(answer: &MetadataMap) -> Option<Self> {
         answer.get(KEY)?.to_str().ok()?.parse().ok()
     }

@@ -57,11 +57,6 @@ macro_rules! paged {
             }
 
             fn append(&mut self, next: Self) {
-                // A coordinator that does not support pagination has returned the complete list.
-                if next.total_size.is_none() {
-                    *self = next;
-                    return;
-                }
                 $( self.$rows.extend(next.$rows); )+
                 self.next_page_token = next.next_page_token;
             }

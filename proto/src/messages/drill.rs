@@ -54,7 +54,7 @@ pub fn is_signed_with_certificate(certificate: &[u8], message: &[u8], signature:
 }
 
 impl v1::Drill {
-    /// Returns whether the drill counts for a policy. Older coordinators never set `supplementary`.
+    /// Returns whether the drill counts for a policy.
     pub fn counts_for_policy(&self) -> bool {
         !self.supplementary && self.user.is_empty()
     }

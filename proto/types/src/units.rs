@@ -49,8 +49,10 @@ impl LogTime {
 pub struct Level(u16);
 
 impl Level {
-    /// The first level, and the lowest that this release supports.
+    /// The first level, at which a new log starts. Stored data of every level can be read.
     pub const OLDEST: Self = Self(1);
+    /// The lowest level at which coordinators serve. They raise older data to it first.
+    pub const RUNNING: Self = Self(11);
     /// The highest level that this release supports.
     pub const NEWEST: Self = Self(11);
 

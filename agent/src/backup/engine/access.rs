@@ -166,7 +166,7 @@ impl Engine {
         }
         let (findings, subject) = (self.findings(), rejected.map(|head| head.short()));
         let report = async {
-            let mut open = findings.list_open().await?.unwrap_or_default();
+            let mut open = findings.list_open().await?;
             open.retain(|finding| finding.kind == ACCESS_LOG_REJECTED.name);
             let message = "the agent rejects the coordinators' access log, which lacks grants or \
                            revocations that it has applied";

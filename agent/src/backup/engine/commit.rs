@@ -38,9 +38,7 @@ impl BackupRun<'_> {
     ) -> Result<v1::Point, BackupError> {
         if !upload.has_lease() {
             match self.commit_inline(made, previous).await {
-                Err(BackupError::Api(error))
-                    if matches!(error.code(), Code::UploadFirst | Code::LevelTooLow) =>
-                {
+                Err(BackupError::Api(error)) if error.code() == Code::UploadFirst => {
                     tracing::debug!(%error, "uploading the backup separately before committing it");
                 }
                 done => return done,
@@ -197,7 +195,6 @@ impl BackupRun<'_> {
         self.engine
             .confirm(&CommittedBackup { sequence, manifest, epoch: self.session.epoch }, &by)
             .await?;
-        self.session.update_level(response.level);
         self.engine.record_key_requests(response.key_orders, response.recovery_generation);
         self.engine.client.update_members(response.coordinators).await;
         let backup = response.point.ok_or(BackupError::Answer("committed backup"))?;

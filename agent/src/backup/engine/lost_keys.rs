@@ -12,16 +12,13 @@ use bytes::Bytes;
 use proto::v1;
 use proto::v1::catalog_client::CatalogClient;
 use proto::v1::keys_client::KeysClient;
-use proto_types::{BundleId, BundleKind, Code, FleetId, Level, LineageStatement, SigningPublicKey};
+use proto_types::{BundleId, BundleKind, Code, FleetId, LineageStatement, SigningPublicKey};
 
 use super::Engine;
 use super::keys::UndecryptableParent;
 use crate::backup::previous::{BackupHead, PreviousBackup};
 use crate::backup::{BackupError, open_error};
 use crate::keys::notices::KeyNotice;
-
-/// From this feature level, the coordinators raise the finding for a new lineage themselves.
-const LINEAGE_FINDING_LEVEL: Level = Level::new(9);
 
 fn is_wrong_kek(error: &BackupError) -> bool {
     matches!(error, BackupError::Open { source, .. } if matches!(**source, OpenError::WrongKek(_)))
@@ -158,10 +155,9 @@ impl Engine {
 
     /// Begins a new lineage after a loss of keys, and raises a finding for it.
     async fn begin_lineage(&mut self) -> Result<(), BackupError> {
-        // Raising the finding again would undo an approval, which lowers its severity.
-        let is_raised = self.state_dir.signing_key_is_new()
-            && self.session.as_ref().is_some_and(|it| it.level() >= LINEAGE_FINDING_LEVEL);
-        if !is_raised {
+        // For a new signing key, the coordinators raise the finding. Raising it again would undo an
+        // approval, which lowers its severity.
+        if !self.state_dir.signing_key_is_new() {
             self.state_dir.add_notice(KeyNotice::LineageBegun)?;
         }
         self.register_lineage().await

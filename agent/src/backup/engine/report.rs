@@ -41,12 +41,12 @@ impl Engine {
         // Findings may still be open from a report whose response was lost, or for sources that
         // were removed from the config.
         let asked = match self.reported.take() {
-            Some(_) => Ok(None),
+            Some(_) => Ok(Vec::new()),
             None => self.findings().list_open().await,
         };
         let result = match asked {
             Ok(open) => {
-                clear.extend(findings::orphaned_findings(open.unwrap_or_default(), &sources));
+                clear.extend(findings::orphaned_findings(open, &sources));
                 self.findings().send(raise, clear).await
             }
             Err(error) => Err(error),
@@ -100,8 +100,8 @@ impl Engine {
         }
     }
 
-    /// Builds the finding for a key notice. A new lineage holds the backup before it, which older
-    /// coordinators do not do on their own.
+    /// Builds the finding for a key notice. A new lineage holds the backup before it, which the
+    /// coordinators do on their own only if that backup is intact.
     fn key_finding(&self, notice: KeyNotice) -> v1::Finding {
         let parent = self.session.as_ref().and_then(|it| it.undecryptable_parent.as_ref());
         let held = parent.filter(|_| notice == KeyNotice::LineageBegun);
@@ -156,11 +156,6 @@ impl Engine {
 
     /// Returns a client that manages findings as the active agent.
     pub(crate) fn findings(&self) -> FindingsClient {
-        FindingsClient {
-            client: self.client.clone(),
-            cluster: self.config.cluster.clone(),
-            epoch: Epoch::new(self.status.epoch),
-            env: self.env.clone(),
-        }
+        FindingsClient { client: self.client.clone(), epoch: Epoch::new(self.status.epoch) }
     }
 }

@@ -315,7 +315,6 @@ impl BackupRun<'_> {
             bytes_total.div_ceil(bundles_max as u64).max(self.engine.config.upload.split_bytes_min);
         let (sender, full_bundles) = tokio::sync::mpsc::unbounded_channel();
         let input = EncryptInput {
-            format: self.session.format(),
             env: self.engine.env.clone(),
             keyring: keyring.clone(),
             identity,

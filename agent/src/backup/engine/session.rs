@@ -1,7 +1,6 @@
 //! Opens the agent's session, loads the newest backup from the coordinators and detects rollbacks.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, Ordering};
 
 use backup::encrypt::EncryptError;
 use backup::opened::check_head;
@@ -14,9 +13,7 @@ use proto::v1::backup_client::BackupClient;
 use proto::v1::catalog_client::CatalogClient;
 use proto::{ApiError, v1};
 use proto_types::shared_finding_kinds::RECOVERY_KEY_RETIRED;
-use proto_types::{
-    BundleFormat, ClusterId, Code, Epoch, FleetId, Level, Sequence, SigningPublicKey,
-};
+use proto_types::{ClusterId, Code, Epoch, FleetId, Level, Sequence, SigningPublicKey};
 
 use super::Engine;
 use super::keys::UndecryptableParent;
@@ -36,22 +33,11 @@ pub(super) struct AgentSession {
     /// The newest backup, if this agent cannot decrypt it.
     pub(super) undecryptable_parent: Option<UndecryptableParent>,
     pub(super) epoch: Epoch,
-    /// The fleet's feature level.
-    level: AtomicU16,
     /// Lower bound for the next sequence number. Restoring the coordinators leaves a gap.
     pub(super) next_sequence: Sequence,
 }
 
 impl AgentSession {
-    /// Stores the feature level reported by a coordinator. It rises after the last coordinator is
-    /// upgraded.
-    pub(super) fn update_level(&self, level: u32) {
-        // 0 means that the coordinator did not report a level.
-        if let Ok(level @ 1..) = u16::try_from(level) {
-            self.level.store(level, Ordering::Relaxed);
-        }
-    }
-
     /// Returns a loader for the bundles of this session's cluster.
     pub(super) fn loader<'a>(
         &self,
@@ -60,15 +46,6 @@ impl AgentSession {
         cluster_name: &'a str,
     ) -> BundleLoader<'a> {
         BundleLoader { state_dir, client, cluster_name, fleet: self.fleet, cluster: self.cluster }
-    }
-
-    /// Returns the format for config bundles: the newest that the whole fleet can read.
-    pub(super) fn format(&self) -> BundleFormat {
-        BundleFormat::of_level(self.level())
-    }
-
-    pub(super) fn level(&self) -> Level {
-        Level::new(self.level.load(Ordering::Relaxed))
     }
 }
 
@@ -182,6 +159,16 @@ impl Engine {
         &mut self,
         response: &v1::OpenAgentSessionResponse,
     ) -> Result<AgentSession, BackupError> {
+        if response.level < u32::from(Level::RUNNING.get()) {
+            // The request has ended the previous epoch.
+            self.status.epoch = if self.status.epoch == 0 { 0 } else { response.epoch };
+            let message = format!(
+                "the fleet is at feature level {}, and this agent needs level {}",
+                response.level,
+                Level::RUNNING
+            );
+            return Err(ApiError::new(Code::LevelTooLow, message).into());
+        }
         let cluster = response.cluster.as_ref().ok_or(BackupError::Answer("cluster"))?;
         if cluster.name != self.config.cluster {
             return Err(BackupError::OtherCluster {
@@ -211,18 +198,15 @@ impl Engine {
         self.follow_recovery(self.client.fleet(), found, &response.former_recovery_keys)?;
         let fleet = FleetId::from_slice(&response.fleet_id);
         let id = ClusterId::from_slice(&cluster.cluster_id);
-        let session = AgentSession {
+        Ok(AgentSession {
             fleet: fleet.map_err(|_| BackupError::Answer("fleet ID"))?,
             cluster: id.map_err(|_| BackupError::Answer("cluster ID"))?,
             lineage: cluster.lineage,
             signer,
             undecryptable_parent: None,
             epoch: Epoch::new(response.epoch),
-            level: AtomicU16::new(Level::OLDEST.get()),
             next_sequence: Sequence::new(cluster.next_sequence.max(1)),
-        };
-        session.update_level(response.level);
-        Ok(session)
+        })
     }
 
     /// Fetches the newest backup, after a run whose outcome is unknown.

@@ -32,7 +32,7 @@ pub(super) struct LossIncident {
     /// The part that was emptied, or `None` for a mass deletion or overwrite.
     pub(super) part: Option<SourcePart>,
     pub(super) is_overwrite: bool,
-    /// The ID of its record. It is 0 until it is reported, and if the coordinators keep no records.
+    /// The ID of its record. It is 0 until it is reported, and for a finding without a record.
     pub(super) id: u64,
     /// The backup in which it was detected.
     pub(super) opened_in: u64,
@@ -85,8 +85,6 @@ pub(super) struct LossIncident {
     /// Whether the finding was raised at all, and whether it has the current counts.
     pub(super) is_raised: bool,
     pub(super) is_current: bool,
-    /// Expiry of the timed holds, which older coordinators need.
-    pub(super) held_until_ms: u64,
 }
 
 impl LossIncident {

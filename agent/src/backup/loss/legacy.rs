@@ -24,7 +24,6 @@ struct EmptiedPart {
     held: u64,
     left: u64,
     told: bool,
-    until_ms: u64,
     #[serde(default)]
     gone: Vec<Vec<u8>>,
 }
@@ -49,7 +48,6 @@ pub(super) fn import(bytes: &[u8], ledger: &mut LossLedger) -> Option<()> {
             gone: loss.gone,
             is_raised: loss.told,
             is_current: loss.told,
-            held_until_ms: loss.until_ms,
             ..LossIncident::default()
         };
         (loss.source, incident)

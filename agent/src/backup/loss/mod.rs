@@ -359,7 +359,7 @@ impl LossCheck<'_> {
             self.loss.ledger.reported_before = newest.sequence + u64::from(newest.unchanged);
         }
         let recorded = self.loss.ledger.sequence;
-        let open = self.findings.list_open().await?.unwrap_or_default();
+        let open = self.findings.list_open().await?;
         let losses = || open.iter().filter(|it| it.loss.as_ref().is_none_or(|loss| !loss.routine));
         let ends = losses().filter_map(|it| Some(it.loss.as_ref()?.end_point)).filter(|it| *it > 0);
         let held: BTreeSet<u64> =

@@ -10,7 +10,7 @@ use super::ledger::SourceLedger;
 use super::reader::list_backups;
 use super::{LossCheck, LossDetector};
 use crate::backup::BackupError;
-use crate::backup::findings_client::{FINDINGS_POLL_MILLIS, HOLD_RENEW_MILLIS};
+use crate::backup::findings_client::FINDINGS_POLL_MILLIS;
 
 impl SourceLedger {
     /// Returns the findings to raise and to clear.
@@ -139,19 +139,12 @@ impl LossCheck<'_> {
         {
             return Ok(());
         }
-        let response = self.findings.query().await?;
-        if response.answered {
-            self.loss.close_cleared(&response.standing);
-        }
-        if response.holds_points {
-            // The finding was raised before the coordinators were upgraded.
-            for (source, incident) in self.loss.incidents().filter(|(_, it)| it.held().count() > 0)
-            {
-                let open = incident.find(source, &response.standing);
-                incident.is_current &= open.is_none_or(|open| !open.held_points.is_empty());
-            }
-        } else {
-            self.renew_timed_holds(response.answered).await;
+        let open = self.findings.list_open().await?;
+        self.loss.close_cleared(&open);
+        // A finding that an earlier release stored may hold no backup.
+        for (source, incident) in self.loss.incidents().filter(|(_, it)| it.held().count() > 0) {
+            let finding = incident.find(source, &open);
+            incident.is_current &= finding.is_none_or(|it| !it.held_points.is_empty());
         }
         self.loss.refreshed_millis = Some(elapsed);
         Ok(())
@@ -173,10 +166,8 @@ impl LossCheck<'_> {
             new.for_each(|(_, incident)| incident.replace_pruned(&stored));
         }
         if self.loss.incidents().any(|(_, incident)| !incident.is_raised) {
-            let response = self.findings.query().await?;
-            if response.records_losses {
-                self.loss.assign_ids(&response.standing);
-            }
+            let open = self.findings.list_open().await?;
+            self.loss.assign_ids(&open);
         }
         let [raise, clear] = self.outdated_findings();
         for finding in &raise {
@@ -219,28 +210,5 @@ impl LossCheck<'_> {
             clear.extend(to_clear);
         }
         [raise, clear]
-    }
-
-    /// Places timed holds, for coordinators that do not hold backups for open findings. A hold is
-    /// extended only if its finding is known to be open, so that no backup is held forever.
-    async fn renew_timed_holds(&mut self, are_open: bool) {
-        let now = self.env.clock.now().as_millis();
-        let is_due = |it: &LossIncident| {
-            it.held_until_ms == 0
-                || are_open && it.held_until_ms.saturating_sub(now) < HOLD_RENEW_MILLIS
-        };
-        let due = self.loss.incidents().filter(|(_, incident)| is_due(incident));
-        let backups: BTreeSet<u64> = due.flat_map(|(_, it)| Vec::from_iter(it.held())).collect();
-        let mut until = None;
-        for backup in backups {
-            match self.findings.place_timed_hold(backup).await {
-                Ok(held_until) => until = Some(held_until),
-                Err(error) => return tracing::warn!(%error, backup, "cannot hold the backup"),
-            }
-        }
-        let Some(until) = until else { return };
-        let due = self.loss.incidents().filter(|(_, incident)| is_due(incident));
-        due.for_each(|(_, incident)| incident.held_until_ms = until);
-        self.loss.is_saved = false;
     }
 }

@@ -1,7 +1,4 @@
 //! Decides whether a cluster is protected. `docs/status.md` has the definition.
-//!
-//! [`evaluate`] is the only implementation. Coordinators call it with their state, and clients call
-//! it with the status of a coordinator that is too old to do so.
 
 mod reasons;
 #[cfg(test)]

@@ -39,8 +39,7 @@ pub(super) struct PreviousFindings {
     is_empty: bool,
     /// A restore of the objects did not complete.
     pub(super) is_unfinished: bool,
-    /// When the controller last ran, in milliseconds since the Unix epoch. Older coordinators do
-    /// not provide this.
+    /// When the controller last ran, in milliseconds since the Unix epoch.
     down_since_ms: Option<u64>,
 }
 
