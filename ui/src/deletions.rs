@@ -17,7 +17,7 @@ const CLUSTERS_MAX: usize = 10;
 /// Each lookup is audited, so it is repeated rarely unless the findings change.
 const LIFETIME: Duration = Duration::from_secs(600);
 const WAIT: Duration = Duration::from_millis(300);
-/// The finding that coordinators raise for older agents.
+/// A finding that coordinators of earlier releases may have stored.
 const CLUSTER_MASS_DELETION: &str = "cluster-mass-deletion";
 
 type LookupResult = Option<Result<Arc<Vec<DeletedNamespace>>>>;

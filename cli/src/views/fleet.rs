@@ -5,7 +5,6 @@ use std::cmp::Ordering;
 use backup::text::escape::plain;
 use client::datetime;
 use client::fleet::findings::FindingView;
-use client::fleet::status::Guarantee;
 use client::fleet::status::{ClusterStatusView, NodeView, StatusView, VoterChangeView};
 use client::fleet::verdict::kind;
 use jiff::tz::TimeZone;
@@ -209,14 +208,10 @@ impl StatusText for StatusView {
         if highest > self.level && !old.is_empty() {
             causes.push(format!("feature level {highest} needs an upgrade of: {}", names(&old)));
         }
-        // A setting without effect has a finding.
-        let gaps =
-            Guarantee::ALL.iter().filter(|it| it.setting.is_none() && it.is_missing_at(self.level));
-        let gaps: String = gaps.map(|it| format!("             {}\n", it.describe())).collect();
         match causes.join("; ").as_str() {
-            "" if gaps.is_empty() && !is_wide() => String::new(),
-            "" => format!("level        {}\n{gaps}", self.level),
-            causes => format!("level        {} ({causes})\n{gaps}", self.level),
+            "" if !is_wide() => String::new(),
+            "" => format!("level        {}\n", self.level),
+            causes => format!("level        {} ({causes})\n", self.level),
         }
     }
 
@@ -385,6 +380,7 @@ mod tests {
     use proto::v1;
 
     use super::*;
+    use crate::views::health_summary::tests::evaluated;
 
     #[test]
     fn the_backup_age_grows_while_the_log_is_idle() {
@@ -401,7 +397,7 @@ mod tests {
             points: 7,
             ..v1::ClusterStatus::default()
         };
-        let view = StatusView::from(&v1::GetStatusResponse {
+        let view = evaluated(&v1::GetStatusResponse {
             log_time_ms: 1_000_000,
             clusters: vec![status],
             ..v1::GetStatusResponse::default()
@@ -420,7 +416,7 @@ mod tests {
             ..Default::default()
         };
         let of = |clusters| {
-            let view = StatusView::from(&v1::GetStatusResponse { clusters, ..Default::default() });
+            let view = evaluated(&v1::GetStatusResponse { clusters, ..Default::default() });
             let listed: Vec<_> = view.clusters.iter().map(|c| c.cluster.clone()).collect();
             [
                 view.describe(&TimeZone::UTC, LogTime::ZERO, false),

@@ -49,11 +49,14 @@ pub fn describe_problems(needs: &[HealthProblem], all: bool) -> String {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use client::fleet::status::StatusView;
     use jiff::tz::TimeZone;
     use proto::v1;
-    use proto_types::LogTime;
+    use proto_types::verdict::{
+        BackupFacts, ClusterFacts, FindingFacts, SourceFacts, StatusOnlyFacts, evaluate,
+    };
+    use proto_types::{LogTime, Sequence, Severity};
 
     use super::*;
     use crate::views::StatusText;
@@ -88,9 +91,75 @@ mod tests {
         }
     }
 
+    fn finding_facts(finding: &v1::Finding) -> FindingFacts<'_> {
+        FindingFacts {
+            kind: &finding.kind,
+            subject: &finding.subject,
+            severity: match finding.severity() {
+                v1::Severity::Critical => Severity::Critical,
+                v1::Severity::Warning => Severity::Warning,
+                v1::Severity::Info | v1::Severity::Unspecified => Severity::Info,
+            },
+            held: finding.held_points.iter().copied().max().map(Sequence::new),
+        }
+    }
+
+    fn backup_facts(backup: &v1::Point) -> BackupFacts<'_> {
+        let sources = backup.proofs.iter();
+        BackupFacts {
+            sequence: Sequence::new(backup.sequence),
+            committed: LogTime::from_millis(backup.committed_ms),
+            is_empty: backup.items == 0 || backup.logical_bytes == 0,
+            sources: sources
+                .map(|it| (&*it.source, it.state() == v1::ProofState::Proved))
+                .collect(),
+        }
+    }
+
+    /// Returns the view of a status, with the verdicts that a coordinator would add.
+    pub(crate) fn evaluated(status: &v1::GetStatusResponse) -> StatusView {
+        let now = LogTime::from_millis(status.clock_ms.max(status.log_time_ms));
+        let of_fleet = status.findings.iter().filter(|it| it.cluster_name.is_empty());
+        let critical = of_fleet.filter(|it| it.severity() == v1::Severity::Critical);
+        let mut fleet_findings: Vec<&str> = critical.map(|it| &*it.kind).collect();
+        fleet_findings.sort_unstable();
+        fleet_findings.dedup();
+        let mut complete = status.clone();
+        for (row, given) in complete.clusters.iter_mut().zip(&status.clusters) {
+            let cluster = given.cluster.as_ref().unwrap();
+            let own = status.findings.iter().filter(|it| it.cluster_name == cluster.name);
+            let sources = cluster.protection.iter().flat_map(|it| &it.sources);
+            let sources = sources.map(|it| SourceFacts {
+                name: &it.source,
+                since: LogTime::from_millis(it.last_complete_ms),
+                is_backed_up: true,
+                is_failing: false,
+            });
+            let is_unchecked = given.newest_proved.as_ref().is_some_and(|it| it.bucket_bundles > 0);
+            let facts = ClusterFacts {
+                name: &cluster.name,
+                is_revoked: cluster.revoked,
+                runs_tasks: cluster.protection.is_some(),
+                rpo_ms: cluster.protection.as_ref().map(|it| it.rpo_ms),
+                sources: sources.collect(),
+                findings: own.map(finding_facts).collect(),
+                fleet_findings: &fleet_findings,
+                status_only: StatusOnlyFacts { is_unchecked, ..StatusOnlyFacts::default() },
+                ..ClusterFacts::default()
+            };
+            let backups = given.newest.iter().chain(&given.newest_proved).map(backup_facts);
+            let evaluation = evaluate(&facts, backups, |_| false, now);
+            row.verdict = Some(evaluation.verdict.into());
+            if let Some(protection) = row.cluster.as_mut().and_then(|it| it.protection.as_mut()) {
+                protection.sources = evaluation.sources.into_iter().map(Into::into).collect();
+            }
+        }
+        StatusView::from(&complete)
+    }
+
     fn health_of_status(status: &v1::GetStatusResponse) -> HealthSummary {
         let status = v1::GetStatusResponse { clock_ms: NOW, ..status.clone() };
-        HealthSummary::of(&StatusView::from(&status), &TimeZone::UTC, LogTime::from_millis(NOW))
+        HealthSummary::of(&evaluated(&status), &TimeZone::UTC, LogTime::from_millis(NOW))
     }
 
     fn of(clusters: Vec<v1::ClusterStatus>) -> HealthSummary {
@@ -253,7 +322,7 @@ mod tests {
                        backup (109), critical finding (1)\n";
         assert!(text.ends_with(summary), "{text}");
 
-        let view = StatusView::from(&fleet(1, 109));
+        let view = evaluated(&fleet(1, 109));
         let table = view.cluster_rows(&TimeZone::UTC, LogTime::from_millis(NOW), false);
         assert!(table.lines().any(|line| line.starts_with("c0 ")), "{table}");
     }
@@ -291,7 +360,7 @@ mod tests {
         assert!(describe_health(&health, false).contains("also on 2 other coordinators"));
 
         // A user with a cluster limit gets the verdicts, but not the fleet's findings.
-        let mut limited = StatusView::from(&status);
+        let mut limited = evaluated(&status);
         limited.findings.clear();
         let health = HealthSummary::of(&limited, &TimeZone::UTC, LogTime::from_millis(NOW));
         assert_eq!(health.summary, headline);
@@ -303,7 +372,7 @@ mod tests {
         status.clusters = vec![with_rpo(cluster("unseen", Some(0)), DAY_MS, 0)];
         status.clusters[0].newest_proved.as_mut().unwrap().bucket_bundles = 1;
         let now = LogTime::from_millis(NOW);
-        let table = StatusView::from(&status).cluster_rows(&TimeZone::UTC, now, false);
+        let table = evaluated(&status).cluster_rows(&TimeZone::UTC, now, false);
         assert!(table.contains("1d unknown"), "{table}");
     }
 

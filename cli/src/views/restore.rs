@@ -329,8 +329,7 @@ pub(crate) fn agent_next_step(needs_manifests: bool, install_command: &str) -> S
     let start = "The token is in the agent's identity Secret.";
     match needs_manifests {
         true => format!(
-            "{start} Apply the agent's manifests unchanged, or let your GitOps tool apply them. An \
-             agent of version 0.3.0 or earlier also needs this command:\n\n  {install_command}"
+            "{start} Apply the agent's manifests unchanged, or let your GitOps tool apply them."
         ),
         false => format!(
             "{start} Let your GitOps tool install the agent, or run:\n\n  {install_command}"

@@ -65,7 +65,6 @@ pub(super) struct ClusterStatus {
     /// The keys that have a key package.
     pub(super) holders: BTreeSet<KeyFingerprint>,
     pub(super) is_revoked: bool,
-    pub(super) registered_ms: u64,
     row: v1::ClusterAccess,
 }
 
@@ -85,11 +84,6 @@ pub(super) fn pinned_key(pins: &KnownHeads, cluster: ClusterId) -> Option<Signin
 impl ClusterStatus {
     pub(super) const fn is_online(&self) -> bool {
         self.row.online
-    }
-
-    /// Returns `false` if the agent is known to be too old to apply grants.
-    pub(super) const fn is_supported(&self) -> bool {
-        self.row.supported
     }
 
     fn acknowledgement(&self, fleet: FleetId) -> Option<Acknowledgement> {
@@ -153,7 +147,6 @@ impl Client {
                 clusters.push(ClusterStatus {
                     leaf: leaf_of(&cluster)?,
                     is_revoked: cluster.revoked,
-                    registered_ms: cluster.registered_ms,
                     labels: cluster.labels.into_iter().collect(),
                     holders: holders
                         .filter_map(|it| KeyFingerprint::from_slice(&it).ok())

@@ -16,7 +16,7 @@ use serde::Serialize;
 use super::agents::{ClusterStatus, PendingCluster, leaf_of, pinned_key};
 use super::list::{matches_any, outside_limit, unsigned};
 use super::wait::AccessWait;
-use super::{AccessKeys, AccessListView, LoadedRecoveryKey, UserKey, lockout};
+use super::{AccessKeys, AccessListView, LoadedRecoveryKey, UserKey};
 use crate::keyring::access_log::{AccessLog, Tolerance};
 use crate::name_list::first_names;
 use crate::selector::{Selector, unknown_cluster};
@@ -97,14 +97,6 @@ pub struct AccessPlan {
     /// A signer who loses that role together with their access.
     removed_signer: Option<String>,
     log: AccessLog,
-    lockout_warning: Option<String>,
-}
-
-impl AccessPlan {
-    /// Returns a warning if older versions can no longer read some backups once the plan is applied.
-    pub fn lockout_warning(&self) -> Option<&str> {
-        self.lockout_warning.as_deref()
-    }
 }
 
 /// The result of a grant, a revocation or a sync.
@@ -202,8 +194,7 @@ impl Client {
             )));
         }
         let grants = vec![PlannedGrant { key, selectors, before, after, awaited, is_named }];
-        let lockout_warning = lockout::warning(self, &grants, &clusters, keys).await;
-        Ok(AccessPlan { grants, removed_signer: None, log, lockout_warning })
+        Ok(AccessPlan { grants, removed_signer: None, log })
     }
 
     /// Plans to remove clusters from a user's grant. Without a choice, it removes all of them and
@@ -256,12 +247,7 @@ impl Client {
             awaited: BTreeSet::new(),
             is_named: false,
         });
-        Ok(AccessPlan {
-            grants: grant.into_iter().collect(),
-            removed_signer,
-            log,
-            lockout_warning: None,
-        })
+        Ok(AccessPlan { grants: grant.into_iter().collect(), removed_signer, log })
     }
 
     /// Plans to sign the clusters that match each grant's selectors, and to pass on missing keys. A
@@ -345,8 +331,7 @@ impl Client {
             });
         }
         warnings.iter().for_each(|warning| self.observer().warn(warning));
-        let lockout_warning = lockout::warning(self, &grants, &clusters, keys).await;
-        Ok(AccessPlan { grants, removed_signer: None, log, lockout_warning })
+        Ok(AccessPlan { grants, removed_signer: None, log })
     }
 
     /// Replaces an access log that has lost entries with a new one that has the `reviewed` signers and
@@ -391,7 +376,7 @@ impl Client {
         }
         log.reset();
         self.set_signers(&mut log, &recovery.secret().signing_key(), signers).await?;
-        Ok(AccessPlan { grants, removed_signer: None, log, lockout_warning: None })
+        Ok(AccessPlan { grants, removed_signer: None, log })
     }
 
     /// Adds a cluster's new signing key to the grants that have an earlier one, and waits until the
@@ -407,10 +392,7 @@ impl Client {
         let clusters = named.select(self.clusters(false).await?)?;
         let leaf = leaf_of(clusters.first().ok_or_else(|| unknown_cluster(cluster))?)?;
         // This only decides whether there is work. The plan verifies the log.
-        let fetched = match backup::keys::access::FetchedLog::fetch(self, None, cluster).await {
-            Err(error) if error.code() == Code::UnsupportedVersion => Default::default(),
-            fetched => fetched?,
-        };
+        let fetched = backup::keys::access::FetchedLog::fetch(self, None, cluster).await?;
         let is_current = |root: AccessHash| fetched.leaves_in(root).any(|it| *it == leaf);
         if fetched.proofs.iter().all(|(root, _)| is_current(*root)) {
             return Ok(AccessChangeView::default());

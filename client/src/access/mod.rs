@@ -14,7 +14,6 @@ mod grant;
 mod key_sharing;
 pub mod keys;
 mod list;
-mod lockout;
 pub mod login;
 mod review;
 mod signers;

@@ -16,7 +16,7 @@ impl Client {
             (FLEET_RECORD_OUTDATED.name, "a recovery from the bucket would undo it"),
         ] {
             let request = v1::ListFindingsRequest { kind: kind.to_owned(), ..Default::default() };
-            // Older coordinators cannot list findings, and users can revoke themselves.
+            // Users can revoke themselves.
             let listing = rpc!(self, "listing findings", FleetClient::list_findings, request);
             let Ok(listed) = listing.await else { return };
             if let Some(finding) = listed.findings.iter().find(|finding| finding.kind == kind) {

@@ -3,13 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use backup::text::escape::plain;
-use coordinator_core::Guarantee;
 use proto::v1;
 use proto::v1::enrolment_client::EnrolmentClient;
 use proto_types::{Code, count};
 use serde::Serialize;
 
-use crate::access::tokens::clusters::outdated_coordinator_error;
 use crate::datetime::format_millis;
 use crate::selector::Selector;
 use crate::{Client, Error, Result};
@@ -22,9 +20,6 @@ pub use self::UserView as OperatorView;
 const CREATE_TOKEN: &str = "create-enrol-token";
 const ENROLL: &str = "enrol";
 const CREATE_JOIN_TOKEN: &str = "create-join-token";
-const TOKENS_ADVICE: &str = "This user has created such tokens. A join token lasts up to 24 hours, and \
-    gives its holder the CA key and the bucket's credentials. Raise the feature level and repeat this \
-    command, or watch `strongroom node list` and `strongroom user list` until the tokens expire";
 /// Maximum number of a user's token creations that are read from the audit log.
 const AUDITED_TOKENS_MAX: u64 = 100_000;
 
@@ -283,9 +278,6 @@ impl Client {
         let invited = self.audited_tokens(CREATE_JOIN_TOKEN, format!("operator {name}")).await?;
         let joined =
             parties("coordinator").filter(|it| invited.values().any(|name| *name == it.name));
-        if !invited.is_empty() {
-            self.warn_without(Guarantee::TOKENS, TOKENS_ADVICE).await;
-        }
         let join_tokens = join_tokens.iter().map(|token| EndedToken {
             id: id(&token.token_hash),
             purpose: format!("coordinator {}", token.cluster),
@@ -342,20 +334,6 @@ impl Client {
         Ok(enrollments.collect())
     }
 
-    /// Warns if tokens that a user has created survive a reduction of that user's access.
-    pub(crate) async fn warn_of_open_tokens(&self, name: &str) {
-        if !self.brief_status(true).await.is_ok_and(|it| Guarantee::TOKENS.is_missing_at(it.level))
-        {
-            return;
-        }
-        for action in [CREATE_TOKEN, CREATE_JOIN_TOKEN] {
-            let created = self.audited_tokens(action, format!("operator {name}")).await;
-            if !created.is_ok_and(|it| it.is_empty()) {
-                return self.warn_without(Guarantee::TOKENS, TOKENS_ADVICE).await;
-            }
-        }
-    }
-
     /// Like [`Self::revoke_login`], but warns if the user still has a grant or is a signer.
     #[proto::boxed]
     pub async fn revoke_user(&self, name: &str, unlisted: bool) -> Result<UserRevokedView> {
@@ -408,9 +386,7 @@ impl Client {
             return Err(Error::new(Code::NothingMatches, message)
                 .with_remedy("run `strongroom user list` to list the users"));
         }
-        if !answer?.sso_user_reset {
-            return Err(outdated_coordinator_error("reset an SSO user"));
-        }
+        answer?;
         self.warn_if_unrecorded().await;
         Ok(SsoUserResetView { operator: name.to_owned(), reset: true })
     }
@@ -431,16 +407,9 @@ impl Client {
             remove: limit.is_none(),
             unlisted,
         };
-        let answer =
-            rpc!(self, "setting the cluster limit", EnrolmentClient::set_cluster_limit, request);
-        answer.await.map_err(|error| match error.code() {
-            Code::UnsupportedVersion => outdated_coordinator_error("set a cluster limit"),
-            _ => error,
-        })?;
+        rpc!(self, "setting the cluster limit", EnrolmentClient::set_cluster_limit, request)
+            .await?;
         self.warn_if_unrecorded().await;
-        if limit.is_some() {
-            self.warn_of_open_tokens(name).await;
-        }
         // The limit is already set, so a failure to list the clusters is not an error.
         if let Some(limit) = limit
             && let Err(error) = self.select_clusters(limit, false).await

@@ -76,7 +76,7 @@ pub(crate) async fn backups(client: &Client, cluster: &str) -> Result<Vec<v1::Po
 }
 
 /// Lists backups and revoked clusters. `names` are the clusters that the selector matches, and are
-/// needed because older coordinators ignore the selector in the request.
+/// needed because the request has room for only [`SERVER_TERMS_MAX`] of its terms.
 async fn fetch_listing(
     client: &Client,
     mut request: v1::ListPointsRequest,

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use jiff::tz::TimeZone;
-use proto_types::{Code, LogTime};
+use proto_types::LogTime;
 use serde::Serialize;
 
 use crate::backup::{BackupView, HoldView, ListOptions, SourceStatusView};
@@ -24,7 +24,6 @@ pub struct ClusterDetailView {
     pub recent_points: Vec<BackupView>,
     /// The sources of the newest backup.
     pub sources: Vec<SourceStatusView>,
-    /// `None` if the coordinators are too old to have retention policies.
     pub policy: Option<ClusterPolicyView>,
     pub holds: Vec<HoldView>,
     pub findings: Vec<FindingView>,
@@ -53,10 +52,8 @@ pub struct ClusterPolicyView {
 const RECENT_BACKUPS: u64 = 5;
 
 async fn policy(client: &Client, name: &str, stale: bool) -> Result<Option<ClusterPolicyView>> {
-    let (file, time_zone) = match client.get_policies(stale).await {
-        Err(error) if error.code() == Code::UnsupportedVersion => return Ok(None),
-        found => found?.in_force.map(|set| (set.file, set.time_zone)).unzip(),
-    };
+    let in_force = client.get_policies(stale).await?.in_force;
+    let (file, time_zone) = in_force.map(|set| (set.file, set.time_zone)).unzip();
     let detail = RetentionScope { cluster: Some(name.to_owned()), points: false };
     let verdict = client.evaluate_retention(None, &detail, stale).await?.clusters.pop();
     Ok(verdict.map(|verdict| ClusterPolicyView { file, time_zone, verdict }))

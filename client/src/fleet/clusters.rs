@@ -49,9 +49,9 @@ pub struct ClusterView {
     /// Whether the agent credentials are revoked. If so, no backups are accepted until an agent
     /// enrolls again.
     pub revoked: bool,
-    /// The state of its agent; `None` if the coordinators are too old to report it.
+    /// The state of its agent.
     pub agent: Option<AgentView>,
-    /// Its schedules, RPO and drills; `None` if the coordinators are too old to report them.
+    /// Its schedules, RPO and drills.
     pub protection: Option<ProtectionView>,
     /// Whether it is protected. Set only by [`Client::list_clusters`].
     #[serde(skip_serializing_if = "Option::is_none")]

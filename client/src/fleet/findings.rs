@@ -272,10 +272,6 @@ impl Client {
             ..Default::default()
         };
         rpc!(self, "clearing the finding", FleetClient::clear_finding, request).await?;
-        if finding.loss.is_some() {
-            let advice = "To keep a backup, use `strongroom backup hold`";
-            self.warn_without(coordinator_core::Guarantee::SEPARATE_HOLDS, advice).await;
-        }
         Ok(())
     }
 }

@@ -11,9 +11,8 @@ use proto::v1::fleet_client::FleetClient;
 use proto::v1::keys_client::KeysClient;
 use proto_types::Code;
 
-use crate::fleet::verdict;
 use crate::selector::Selector;
-use crate::{Client, Result};
+use crate::{Client, Error, Result};
 
 const STATUS: &str = "getting the fleet status";
 
@@ -35,28 +34,18 @@ async fn complete_status(
     client: &Connection,
     status: v1::GetStatusResponse,
 ) -> Result<v1::GetStatusResponse> {
-    // Older coordinators always return the full status.
-    if status.cluster_count.is_none() {
-        return Ok(status);
-    }
     let stale = status.read.is_some_and(|read| read.stale);
     let request = v1::ListClusterStatusesRequest { stale, ..Default::default() };
     let clusters = rpc_pages!(client, STATUS, FleetClient::list_cluster_statuses, request);
     let request = v1::ListFindingsRequest { stale, ..Default::default() };
     let findings = rpc_pages!(client, STATUS, FleetClient::list_findings, request);
-    match futures::try_join!(clusters, findings) {
-        Ok((clusters, findings)) => Ok(v1::GetStatusResponse {
-            clusters: clusters.clusters,
-            findings: findings.findings,
-            ..status
-        }),
-        // An older coordinator has taken over since the first request.
-        Err(error) if error.code() == Code::UnsupportedVersion => {
-            let request = v1::GetStatusRequest { stale, brief: false };
-            rpc!(client, STATUS, FleetClient::get_status, request).await
-        }
-        Err(error) => Err(error),
+    let (clusters, findings) = futures::try_join!(clusters, findings)?;
+    // A cluster without a verdict has no problems to list, so it would look protected.
+    if clusters.clusters.iter().any(|row| row.verdict.is_none()) {
+        let message = "the coordinators are too old to report whether clusters are protected";
+        return Err(Error::new(Code::LevelTooLow, message));
     }
+    Ok(v1::GetStatusResponse { clusters: clusters.clusters, findings: findings.findings, ..status })
 }
 
 impl Client {
@@ -78,9 +67,7 @@ impl Client {
         &self,
         status: v1::GetStatusResponse,
     ) -> Result<v1::GetStatusResponse> {
-        let mut status = complete_status(self, status).await?;
-        verdict::add_missing(&mut status, self.env().clock.now());
-        Ok(status)
+        complete_status(self, status).await
     }
 
     /// Returns all clusters, ordered by ID.

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use coordinator_core::PROTECTION_LEVEL;
 use proto::v1;
 use proto_types::{BackupId, DrillDepth};
 use serde::Serialize;
@@ -109,7 +108,7 @@ pub struct ProtectionView {
     pub settings: Vec<PolicySettingView>,
     pub rpo_ms: Option<u64>,
     pub drill_interval_ms: Option<u64>,
-    /// `None` if the agent has no schedule or drill to apply, unless its version is too old.
+    /// `None` if the agent has no schedule or drill to apply.
     pub status: Option<AgentPolicyStatus>,
     /// The schedule in the agent's own config, if it has reported one.
     pub agent_schedule: Option<AgentScheduleView>,
@@ -134,16 +133,12 @@ impl ProtectionView {
     pub fn of(cluster: &v1::Cluster) -> Option<Self> {
         let message = cluster.protection.as_ref()?;
         let non_zero = |number: u64| (number != 0).then_some(number);
-        let version = cluster.agent.as_ref().and_then(|agent| agent.version.as_ref());
-        let is_current = version.is_some_and(|it| it.level >= u32::from(PROTECTION_LEVEL.get()));
         let status = match message.status() {
             v1::PolicyStatus::Applied => Some(AgentPolicyStatus::Applied),
             v1::PolicyStatus::Pending => Some(AgentPolicyStatus::Pending),
             v1::PolicyStatus::Offline => Some(AgentPolicyStatus::Offline),
             v1::PolicyStatus::Unsupported => Some(AgentPolicyStatus::Unsupported),
-            v1::PolicyStatus::Unspecified => {
-                (cluster.epoch > 0 && !is_current).then_some(AgentPolicyStatus::Unsupported)
-            }
+            v1::PolicyStatus::Unspecified => None,
         };
         let sources = message.sources.iter().filter(|source| !source.source.is_empty());
         let sources = sources.map(|source| SourceFreshnessView {
@@ -152,7 +147,7 @@ impl ProtectionView {
             age_ms: source.age_ms,
             rpo_missed: source.rpo_missed,
         });
-        let schedule = message.agent_schedule.clone().filter(|_| is_current);
+        let schedule = message.agent_schedule.clone();
         let last_drill = |counts: bool| {
             let mut drills = message.last_drill.iter().chain(&message.last_supplementary_drill);
             LastDrillView::new(&cluster.name, drills.find(|it| it.counts_for_policy() == counts)?)
@@ -164,7 +159,7 @@ impl ProtectionView {
             status,
             agent_schedule: schedule
                 .map(|it| AgentScheduleView { pattern: it.pattern, time_zone: it.time_zone }),
-            is_agent_schedule_known: is_current,
+            is_agent_schedule_known: cluster.agent.as_ref().is_some_and(|it| it.version.is_some()),
             sources: sources.collect(),
             last_drill: last_drill(true),
             last_supplementary_drill: last_drill(false),

@@ -4,7 +4,7 @@
 
 use proto::v1;
 use proto::v1::fleet_client::FleetClient;
-use proto_types::{Code, LogTime};
+use proto_types::LogTime;
 use serde::Serialize;
 
 use crate::datetime::{self, format_millis};
@@ -84,21 +84,17 @@ impl From<v1::BundleHomeStatus> for BundleLocationView {
 }
 
 impl Client {
-    /// Returns the effects of [`Self::confirm_time`], or `None` if the coordinator is too old to
-    /// report them.
+    /// Returns the effects of [`Self::confirm_time`].
     #[proto::boxed]
-    pub async fn preview_time(&self) -> Result<Option<TimePreview>> {
+    pub async fn preview_time(&self) -> Result<TimePreview> {
         let request = v1::PreviewTimeRequest {};
-        match rpc!(self, "confirming the time", FleetClient::preview_time, request).await {
-            Ok(answer) => Ok(Some(TimePreview {
-                log_time: LogTime::from_millis(answer.log_time_ms),
-                confirmed_time: LogTime::from_millis(answer.confirmed_time_ms),
-                expiring_holds: answer.expiring_holds,
-                pruned_backups: answer.pruned_points,
-            })),
-            Err(error) if error.code() == Code::UnsupportedVersion => Ok(None),
-            Err(error) => Err(error),
-        }
+        let answer = rpc!(self, "confirming the time", FleetClient::preview_time, request).await?;
+        Ok(TimePreview {
+            log_time: LogTime::from_millis(answer.log_time_ms),
+            confirmed_time: LogTime::from_millis(answer.confirmed_time_ms),
+            expiring_holds: answer.expiring_holds,
+            pruned_backups: answer.pruned_points,
+        })
     }
 
     /// Confirms that the coordinators' clocks are correct, which resumes frozen log time, or sets

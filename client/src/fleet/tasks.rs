@@ -129,18 +129,6 @@ impl TaskView {
     }
 }
 
-/// Explains the error of coordinators that predate tasks.
-pub(crate) fn explain_unsupported(error: impl Into<Error>) -> Error {
-    let error = error.into();
-    match error.code() {
-        Code::UnsupportedVersion => {
-            Error::new(error.code(), "the coordinators do not support tasks, drills and reports")
-                .with_remedy("upgrade the coordinators")
-        }
-        _ => error,
-    }
-}
-
 impl Client {
     /// Creates a task and returns without waiting for it.
     #[proto::boxed]
@@ -154,14 +142,14 @@ impl Client {
             sequence: request.sequence.unwrap_or_default().get(),
         };
         let created = rpc!(self, "creating the task", TasksClient::create_task, request).await;
-        created.map(TaskView::from).map_err(explain_unsupported)
+        created.map(TaskView::from)
     }
 
     /// Returns a task with its runs.
     #[proto::boxed]
     pub async fn task(&self, id: u64) -> Result<TaskView> {
         let task = rpc!(self, "reading the task", TasksClient::get_task, v1::GetTaskRequest { id });
-        task.await.map(TaskView::from).map_err(explain_unsupported)
+        task.await.map(TaskView::from)
     }
 
     /// Reports a task's progress until every run has ended, and returns the result.
@@ -227,7 +215,7 @@ impl Client {
     pub async fn list_tasks(&self, cluster: Option<&str>) -> Result<Vec<TaskView>> {
         let request = v1::ListTasksRequest { cluster: cluster.unwrap_or_default().to_owned() };
         let listed = rpc!(self, "listing tasks", TasksClient::list_tasks, request).await;
-        Ok(listed.map_err(explain_unsupported)?.tasks.into_iter().map(TaskView::from).collect())
+        Ok(listed?.tasks.into_iter().map(TaskView::from).collect())
     }
 
     /// Cancels the runs of a task that have not started.
@@ -235,6 +223,6 @@ impl Client {
     pub async fn cancel_task(&self, id: u64) -> Result<TaskView> {
         let request = v1::CancelTaskRequest { write_id: Some(self.next_write_id()), id };
         let canceled = rpc!(self, "canceling the task", TasksClient::cancel_task, request).await;
-        canceled.map(TaskView::from).map_err(explain_unsupported)
+        canceled.map(TaskView::from)
     }
 }

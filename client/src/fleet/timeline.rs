@@ -4,8 +4,8 @@
 use proto::v1;
 use proto::v1::catalog_client::CatalogClient;
 use proto::v1::tasks_client::TasksClient;
+use proto_types::LogTime;
 use proto_types::verdict::DEFAULT_RPO_MS;
-use proto_types::{Code, LogTime};
 
 use crate::backup::BackupView;
 use crate::fleet::status::ClusterStatusView;
@@ -199,10 +199,7 @@ impl Client {
                 v1::ListClusterHistoriesRequest { cluster, since_ms, ..Default::default() };
             let listed =
                 rpc!(self, "reading the history", TasksClient::list_cluster_histories, request);
-            let gap = match listed.await {
-                Err(error) if error.code() == Code::UnsupportedVersion => None,
-                listed => listed?.clusters.into_iter().find_map(|history| history.longest_gap),
-            };
+            let gap = listed.await?.clusters.into_iter().find_map(|history| history.longest_gap);
             let Some(gap) = gap.filter(|it| it.ended_ms > 0 && it.duration_ms > limit_ms) else {
                 break;
             };

@@ -386,9 +386,6 @@ impl Client {
     /// Returns the verified log, or `None` if the fleet does not use personal keys.
     pub(crate) async fn access_log_if_any(&self) -> Result<Option<AccessLog>> {
         match FetchedLog::fetch(self, None, "").await {
-            Err(error) if matches!(error.code(), Code::UnsupportedVersion | Code::LevelTooLow) => {
-                Ok(None)
-            }
             Ok(fetched) if fetched.head.is_none() => Ok(None),
             _ => self.access_log("", Tolerance::None).await.map(Some),
         }

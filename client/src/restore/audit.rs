@@ -146,18 +146,11 @@ impl<'a> RestoreAudit<'a> {
             Ok(Err(error)) => error,
             Err(_) => Error::new(Code::DeadlineExceeded, "the coordinators did not respond"),
         };
-        let is_repeated = self.has_missed_entry.replace(true);
+        self.has_missed_entry.set(true);
         let what = if result == RestoreResult::Started { "start" } else { "result" };
-        let warning = match error.code() {
-            Code::UnsupportedVersion if is_repeated => return,
-            Code::UnsupportedVersion => "the audit log may show this restore only as a read, \
-                because a coordinator runs an older release"
-                .to_owned(),
-            _ => format!(
-                "the {what} of this restore may be missing from the audit log: {}",
-                error.cli_message()
-            ),
-        };
-        self.session.observer().warn(&warning);
+        self.session.observer().warn(&format!(
+            "the {what} of this restore may be missing from the audit log: {}",
+            error.cli_message()
+        ));
     }
 }

@@ -143,7 +143,7 @@ impl Client {
         let request =
             v1::ListClusterHistoriesRequest { cluster: cluster.to_owned(), ..Default::default() };
         let listed = rpc!(self, "listing drills", TasksClient::list_cluster_histories, request);
-        let clusters = listed.await.map_err(crate::fleet::tasks::explain_unsupported)?.clusters;
+        let clusters = listed.await?.clusters;
         Ok(clusters.into_iter().flat_map(|history| history.drills).collect())
     }
 
@@ -168,8 +168,6 @@ impl Client {
             request.wait_timeout,
         );
         let scratch = scratch.await?;
-        // Coordinators that cannot record the result fail this call, before anything is restored.
-        self.recent_drills(&backup.cluster).await?;
         self.require_scratch_cluster(request, key, &scratch).await?;
 
         let clock = &self.session.env().clock;

@@ -25,13 +25,7 @@ impl Client {
         let (backup, clusters) = (&request.backup, self.clusters(false).await?);
         let message = v1::CheckDrillTargetRequest { kube_system_uid: scratch.uid.clone() };
         let checked = rpc!(self, "checking the target", TasksClient::check_drill_target, message);
-        let mut check = match checked.await {
-            Err(error) if error.code() == Code::UnsupportedVersion => {
-                let limit = self.brief_status(false).await?.cluster_limit;
-                check_in_list(&clusters, &limit, &scratch.uid)?
-            }
-            check => check?,
-        };
+        let mut check = checked.await?;
         if check.enrolled {
             return Err(protected_error(&scratch.name, &check.cluster));
         }
@@ -89,31 +83,6 @@ impl Client {
     }
 }
 
-/// Does the check of `CheckDrillTarget` for older coordinators. Fails for a user with a cluster
-/// `limit`, whose list of clusters is incomplete.
-fn check_in_list(
-    clusters: &[v1::Cluster],
-    limit: &str,
-    uid: &str,
-) -> Result<v1::CheckDrillTargetResponse> {
-    if !limit.is_empty() {
-        let message = "cannot verify that the target is a scratch cluster: these coordinators \
-                       cannot compare it with the clusters outside your cluster limit; nothing was \
-                       changed";
-        return Err(Error::new(Code::UnsupportedVersion, message).with_remedy(
-            "upgrade the coordinators, or have a user without a cluster limit run the drill",
-        ));
-    }
-    let found = clusters.iter().find(|cluster| cluster.kube_system_uid == uid);
-    let unknown = clusters.iter().filter(|it| it.kube_system_uid.is_empty() && !it.revoked);
-    Ok(v1::CheckDrillTargetResponse {
-        enrolled: found.is_some(),
-        cluster: found.map(|cluster| cluster.name.clone()).unwrap_or_default(),
-        clusters_without_uid: unknown.map(|cluster| cluster.name.clone()).collect(),
-        hidden_clusters_without_uid: false,
-    })
-}
-
 /// Returns the error for an enrolled target. `cluster` is empty if the user may not see it.
 pub(super) fn protected_error(target: &str, cluster: &str) -> Error {
     let cluster = match cluster {
@@ -160,22 +129,6 @@ fn require_confirmation(
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn older_coordinators_refuse_only_limited_users() {
-        let cluster = |name: &str, uid: &str| v1::Cluster {
-            name: name.to_owned(),
-            kube_system_uid: uid.to_owned(),
-            ..v1::Cluster::default()
-        };
-        let clusters = [cluster("prod", "1"), cluster("files", "")];
-        let refused = check_in_list(&clusters, "env=lab", "2").unwrap_err();
-        assert_eq!(refused.code(), Code::UnsupportedVersion);
-        let known = check_in_list(&clusters, "", "1").unwrap();
-        assert!(known.enrolled && known.cluster == "prod");
-        let unknown = check_in_list(&clusters, "", "2").unwrap();
-        assert!(!unknown.enrolled && unknown.clusters_without_uid == ["files"]);
-    }
 
     #[test]
     fn hidden_cluster_without_uid_requires_confirmation() {

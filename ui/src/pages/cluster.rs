@@ -78,12 +78,6 @@ pub(crate) async fn show(request: &PageRequest) -> Result<Reply> {
     let (client, name) = (&request.client, &request.id);
     let limit = Some((request.query.page() * BACKUPS_PER_PAGE + 1) as u64);
     let options = ListOptions { cluster: Some(name.clone()), limit, ..Default::default() };
-    let drills = async {
-        match client.list_drills(name).await {
-            Err(error) if error.code() == Code::UnsupportedVersion => Ok(Vec::new()),
-            drills => drills,
-        }
-    };
     client.require_quorum().await?;
     // Read the task first, so that the list includes the backup of a task that has succeeded.
     let task = match request.query.get("task").parse() {
@@ -95,7 +89,7 @@ pub(crate) async fn show(request: &PageRequest) -> Result<Reply> {
     let (detail, listed, drills) = futures::try_join!(
         client.show_cluster(name, false, request.zone()),
         client.list_backups(&options),
-        drills
+        client.list_drills(name)
     )?;
     detail.clock_warning.iter().for_each(|warning| request.activity.warn(warning));
     let (backups, pager) = request.paginate(&listed.backups, BACKUPS_PER_PAGE);

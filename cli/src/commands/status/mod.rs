@@ -115,7 +115,7 @@ impl StatusArgs {
         context: &Context,
     ) -> Result<StatusReportView> {
         if let Some(name) = self.clusters.name() {
-            client::fleet::status::retain_cluster(&mut status, name, context.log_now())?;
+            client::fleet::status::retain_cluster(&mut status, name)?;
         }
         let mut view =
             StatusReportView::new(status, selector, context.log_now(), context.now.time_zone())?;

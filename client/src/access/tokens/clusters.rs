@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use proto::v1;
 use proto::v1::enrolment_client::EnrolmentClient;
-use proto_types::Code;
 use serde::Serialize;
 
 use crate::access::tokens::enroll::EnrollToken;
@@ -65,12 +64,6 @@ pub fn parse_token_id(text: &str) -> Result<[u8; 8]> {
     })
 }
 
-/// Returns the error for a coordinator that ignored a field of feature level 8.
-pub(crate) fn outdated_coordinator_error(action: &str) -> Error {
-    Error::new(Code::LevelTooLow, format!("cannot {action}: a coordinator runs an older version"))
-        .with_remedy("upgrade every coordinator; `strongroom status` shows which ones are outdated")
-}
-
 impl Client {
     /// Lists the valid tokens for clusters, in the order in which they expire.
     #[proto::boxed]
@@ -89,16 +82,7 @@ impl Client {
             token_hash: id.to_vec().into(),
             ..Default::default()
         };
-        match rpc!(self, "revoking the token", EnrolmentClient::revoke, request).await {
-            Ok(answer) => Ok(TokenRevokedView {
-                id: hex::encode(id),
-                enrolled_clusters: answer.enrolled_clusters,
-            }),
-            // An older coordinator sees a request that names neither a cluster nor a user.
-            Err(error) if error.code() == Code::InvalidArgument => {
-                Err(outdated_coordinator_error("revoke the token"))
-            }
-            Err(error) => Err(error),
-        }
+        let answer = rpc!(self, "revoking the token", EnrolmentClient::revoke, request).await?;
+        Ok(TokenRevokedView { id: hex::encode(id), enrolled_clusters: answer.enrolled_clusters })
     }
 }

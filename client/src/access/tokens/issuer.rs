@@ -10,7 +10,6 @@ use proto::v1::enrolment_client::EnrolmentClient;
 use proto_types::{Code, FleetId, KeyFingerprint, LogTime};
 use serde::Serialize;
 
-use crate::access::tokens::clusters::outdated_coordinator_error;
 use crate::access::tokens::codec::select_coordinators;
 use crate::access::tokens::enroll::{EnrollToken, TokenKind};
 use crate::access::tokens::profile::SsoProfile;
@@ -190,15 +189,8 @@ impl EnrollTokenIssuer {
             rpc!(self.client, "creating the token", EnrolmentClient::create_enrol_token, request)
                 .await?;
         require_same_root(&answer.root_sha256, &self.root)?;
-        if wanted.auto_approve && !answer.auto_approve {
-            // The secret is discarded, so nobody can use the token that the coordinator stored.
-            return Err(outdated_coordinator_error("create a token with automatic approval"));
-        }
         for warning in &replaced {
             self.client.observer().warn(warning);
-        }
-        if wanted.again && kind == TokenKind::Operator && wanted.role != "admin" {
-            self.client.warn_of_open_tokens(&wanted.operator).await;
         }
         let text = token.to_text().to_string();
         let directory = TokenView::DIR_ARGUMENT;

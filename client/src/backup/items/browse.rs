@@ -15,7 +15,6 @@ use bundle::{Item, ItemKey};
 use proto::v1;
 use proto::v1::audit_client::AuditClient;
 use proto::v1::record_backup_use_request::Usage;
-use proto_types::Code;
 use sources::documents;
 use sources::history::TEXT_BYTES_MAX;
 
@@ -101,17 +100,7 @@ impl Client {
             usage: Some(Usage::Reveal(v1::RevealUse {})),
         };
         let recorded = rpc!(self, "writing the audit log", AuditClient::record_backup_use, request);
-        recorded.await.map(drop).map_err(|error| {
-            match error.during("cannot reveal secret values") {
-                error
-                    if matches!(error.code(), Code::UnsupportedVersion | Code::InvalidArgument) =>
-                {
-                    error
-                        .with_remedy("upgrade the coordinators, or restore the item to a directory")
-                }
-                error => error,
-            }
-        })
+        recorded.await.map(drop).map_err(|error| error.during("cannot reveal secret values"))
     }
 }
 

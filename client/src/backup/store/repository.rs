@@ -7,7 +7,7 @@ use backup::keys::pin_store::KnownHeads;
 use backup::store::{BackupInfo, BackupSelector, SharedStore};
 use proto::v1::fleet_client::FleetClient;
 use proto::v1::{self, ReadPurpose};
-use proto_types::{Code, LogTime};
+use proto_types::LogTime;
 
 use super::bucket::BucketBackupStore;
 use crate::backup::{BackupList, BackupView, ListOptions, lease_backup, list};
@@ -161,12 +161,9 @@ impl Repository {
             Self::Bucket(_, bucket) => return bucket.findings(cluster),
         };
         let request = v1::ListFindingsRequest { cluster: cluster.to_owned(), ..Default::default() };
-        match rpc_pages!(client, "listing findings", FleetClient::list_findings, request).await {
-            Ok(listed) => Ok(listed.findings),
-            // Coordinators this old do not hold backups for findings.
-            Err(error) if error.code() == Code::UnsupportedVersion => Ok(Vec::new()),
-            Err(error) => Err(error),
-        }
+        Ok(rpc_pages!(client, "listing findings", FleetClient::list_findings, request)
+            .await?
+            .findings)
     }
 
     /// Opens a backup's encrypted bundles. Dropping the store releases its read lease.

@@ -1,7 +1,6 @@
 //! Checks, previews and applies policies.
 
 pub(crate) mod file;
-pub(crate) mod protection;
 mod selectors;
 pub mod setting_changes;
 pub mod views;
@@ -243,12 +242,6 @@ impl Client {
             .await?;
         let clusters = self.clusters(false).await?;
         self.add_setting_changes(&mut diff, &clusters, read).await?;
-        if read.policies.list.iter().any(|policy| policy.keep.rules().next().is_some()) {
-            let level = self.brief_status(false).await?.level;
-            if let Some(gap) = protection::gap(level, clusters.iter()) {
-                self.observer().warn(&gap);
-            }
-        }
         let write_id = Some(self.next_write_id());
         let request = v1::ApplyPoliciesRequest { write_id, file: Some(file) };
         let change =

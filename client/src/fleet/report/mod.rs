@@ -20,7 +20,6 @@ use crate::datetime::{format_millis, rfc3339};
 use crate::fleet::findings::FindingView;
 use crate::fleet::policies::views::RuleView;
 use crate::fleet::protection::ProtectionView;
-use crate::fleet::tasks::explain_unsupported;
 use crate::fleet::verdict::{Reason, Verdict, kind};
 use crate::selector::Selector;
 use crate::{Client, Result};
@@ -308,7 +307,7 @@ impl Client {
         };
         let listed =
             rpc_pages!(self, "reading the history", TasksClient::list_cluster_histories, message);
-        let histories = listed.await.map_err(explain_unsupported)?.clusters;
+        let histories = listed.await?.clusters;
         if histories.is_empty() {
             request.selector.select(Vec::new())?;
         }

@@ -8,8 +8,6 @@ mod quorum_probe;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-#[doc(hidden)]
-pub use coordinator_core::Guarantee;
 use jiff::tz::TimeZone;
 use proto::v1;
 use proto_types::{Code, LogTime};
@@ -22,8 +20,7 @@ use crate::datetime::{self, format_millis};
 use crate::fleet::checklist;
 use crate::fleet::clusters::ClusterView;
 use crate::fleet::findings::FindingView;
-use crate::fleet::policies::protection;
-use crate::fleet::verdict::{self, Verdict};
+use crate::fleet::verdict::Verdict;
 use crate::selector::Selector;
 use crate::{Client, Error, Result};
 
@@ -167,11 +164,6 @@ pub struct StatusView {
 
 impl From<&v1::GetStatusResponse> for StatusView {
     fn from(status: &v1::GetStatusResponse) -> Self {
-        if status.clusters.iter().any(|row| row.verdict.is_none()) {
-            let mut status = status.clone();
-            verdict::add_missing(&mut status, LogTime::ZERO);
-            return Self::from(&status);
-        }
         let read = status.read.unwrap_or_default();
         // Use the leader's last log index, or the highest of any node if there is no leader.
         let end = status
@@ -286,15 +278,12 @@ impl StatusReportView {
         local: LogTime,
         zone: &TimeZone,
     ) -> Result<Self> {
-        verdict::add_missing(&mut status, local);
         if !selector.is_empty() {
             let all = status.clusters.iter().filter_map(|row| row.cluster.clone()).collect();
             let names = selector.select(all)?.into_iter().map(|cluster| cluster.name).collect();
             retain_clusters(&mut status, &names);
         }
         let (now, skew) = reference_time(&status, local);
-        let clusters = status.clusters.iter().filter_map(|row| row.cluster.as_ref());
-        let gap = protection::gap(status.level, clusters).filter(|_| status.has_policies);
         let status = StatusView::from(&status);
         let mut standing = HealthSummary::of(&status, zone, now);
         if !selector.is_empty() {
@@ -303,7 +292,7 @@ impl StatusReportView {
         if let Some(limit) = &status.cluster_limit {
             standing.summary += &format!(" (cluster limit: {limit})");
         }
-        Ok(Self { standing, status, now, warnings: skew.into_iter().chain(gap).collect() })
+        Ok(Self { standing, status, now, warnings: Vec::from_iter(skew) })
     }
 }
 
@@ -321,12 +310,7 @@ impl From<Error> for StatusFailure {
 }
 
 /// Limits the status to one cluster and the coordinators. Fails if there is no such cluster.
-pub fn retain_cluster(
-    status: &mut v1::GetStatusResponse,
-    name: &str,
-    local: LogTime,
-) -> Result<()> {
-    verdict::add_missing(status, local);
+pub fn retain_cluster(status: &mut v1::GetStatusResponse, name: &str) -> Result<()> {
     retain_clusters(status, &BTreeSet::from([name.to_owned()]));
     if status.clusters.is_empty() { Err(crate::selector::unknown_cluster(name)) } else { Ok(()) }
 }
@@ -444,13 +428,6 @@ impl Client {
     pub async fn require_quorum(&self) -> Result<()> {
         let options = StatusOptions { quiet: true, ..Default::default() };
         status_or_fail_fast(self, options).await.map_err(|failure| failure.error)?.map(drop)
-    }
-
-    /// Warns if the fleet's feature level lacks a guarantee that the user's action relies on.
-    pub(crate) async fn warn_without(&self, guarantee: Guarantee, advice: &str) {
-        if self.brief_status(true).await.is_ok_and(|it| guarantee.is_missing_at(it.level)) {
-            self.observer().warn(&format!("{}. {advice}", guarantee.describe()));
-        }
     }
 
     /// Returns the fleet's status with all clusters and findings.

@@ -335,11 +335,6 @@ impl<'a> Enroller<'a> {
         let until_ms = self.env.clock.elapsed_millis() + delay_ms;
         self.refused.insert(attempt, Backoff { delay_ms, until_ms });
         let error = match code {
-            // Only older coordinators refuse an agent with new keys.
-            Code::WrongKey => error.with_remedy(
-                "run `strongroom cluster enroll NAME --again --shares`, which restores the \
-                 cluster's keys, and then the Helm command that it prints",
-            ),
             Code::PermissionDenied | Code::AlreadyExists => error.with_remedy(
                 "if this cluster was enrolled before, run `strongroom cluster enroll NAME --again \
                  --shares`, which gives the agent its keys and a new token. Otherwise set the Helm \

@@ -22,7 +22,6 @@ use std::time::Duration;
 
 pub use agent::AgentRecovery;
 pub use check::{CheckResult, ClusterCheck};
-use coordinator_core::RECOVERY_LEVEL;
 use coordinator_core::finding_kinds::RESTORED;
 pub use copy::copy_bucket_at;
 pub use helm::HelmTarget;
@@ -32,7 +31,7 @@ pub use progress::{RecoveryProgress, RecoveryStep};
 use proto::fleet_client::{FleetClient, RetryPolicy};
 use proto::tls::TlsFiles;
 use proto::v1;
-use proto_types::{BackupId, Code, NodeId};
+use proto_types::{BackupId, Code, Level, NodeId};
 pub use target::{RecoveryTarget, TargetAddresses};
 pub use view::{FleetRecoveryView, RecoveredAgentView};
 
@@ -175,11 +174,12 @@ async fn connect_first<T: RecoveryTarget>(
     let (_, once) = connection.per_coordinator_clients().remove(0);
     loop {
         let cause = match crate::fleet::listing::brief_status(&once, false).await {
-            Ok(status) if status.level >= u32::from(RECOVERY_LEVEL.get()) => break,
+            Ok(status) if status.level >= u32::from(Level::RUNNING.get()) => break,
             Ok(status) if status.nodes.iter().any(is_outdated) => {
                 let message = format!("the coordinator at {first} is too old for a recovery");
-                return Err(Error::new(Code::LevelTooLow, message)
-                    .with_remedy("install the same release as this command"));
+                return Err(Error::new(Code::LevelTooLow, message).with_remedy(
+                    "install the same release as this command, without `upgrade.level_max`",
+                ));
             }
             Ok(status) => format!("it is at feature level {}", status.level),
             Err(error) if error.code().is_retryable() => error.cli_message().to_owned(),
@@ -207,7 +207,7 @@ async fn connect_first<T: RecoveryTarget>(
 }
 
 fn is_outdated(node: &v1::NodeStatus) -> bool {
-    (1..u32::from(RECOVERY_LEVEL.get())).contains(&node.level_max)
+    (1..u32::from(Level::RUNNING.get())).contains(&node.level_max)
 }
 
 /// Returns whether an earlier run has restored the target. Fails if the target is a fleet that is

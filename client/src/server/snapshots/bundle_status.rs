@@ -87,7 +87,7 @@ pub(super) async fn wait_for_bundles(
 }
 
 /// Makes a coordinator list its bucket, and returns the start of its latest listing, or 0 if there is
-/// none. Returns `None` if it has no bucket to list, is too old to report listings, or refuses.
+/// none. Returns `None` if it has no bucket to list, or refuses.
 async fn request_listing(client: &Client) -> Option<u64> {
     let request = v1::GetBundleHomeRequest { stale: false };
     match rpc!(client, "searching the bucket", FleetClient::get_bundle_home, request).await {

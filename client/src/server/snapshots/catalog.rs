@@ -168,16 +168,7 @@ pub(crate) async fn read_records(
 ) -> std::result::Result<Vec<(String, Vec<u8>)>, ApiError> {
     let opening = client.call("reading the bucket's catalog", |channel| async move {
         let request = v1::ReadCatalogRequest { claim_after };
-        let opened = RestoreClient::new(channel).read_catalog(request).await;
-        opened.map_err(|status| match status.code() {
-            tonic::Code::Unimplemented => ApiError::new(
-                Code::InvalidConfig,
-                "cannot read the bucket's catalog: the coordinator runs an older release that \
-                 does not support this; upgrade the coordinator",
-            )
-            .into(),
-            _ => status,
-        })
+        RestoreClient::new(channel).read_catalog(request).await
     });
     let mut parts = opening.await?;
     let mut records: BTreeMap<String, Vec<u8>> = BTreeMap::new();

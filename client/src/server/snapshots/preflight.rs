@@ -44,13 +44,13 @@ pub(super) fn require_admin_stays_valid(
     ))
 }
 
-/// Checks the fleet's recovery key and waits until it reaches the snapshot's feature level. Returns
-/// its status.
+/// Checks the fleet's recovery key and waits until it reaches the feature level that the restore
+/// needs. Returns its status.
 pub(super) async fn require_compatible_fleet(
     client: &Client,
     found: &RestorableSnapshot,
 ) -> Result<v1::GetStatusResponse> {
-    let needed = u32::from(found.state.level().get());
+    let needed = u32::from(found.state.level().max(proto_types::Level::RUNNING).get());
     let started = client.env().clock.elapsed_millis();
     loop {
         let status = client.brief_status(false).await?;
@@ -82,7 +82,7 @@ pub(super) async fn require_compatible_fleet(
                 ),
             )
             .with_remedy(
-                "upgrade every coordinator to the release that saved the snapshot, or a newer one",
+                "upgrade every coordinator, and remove `upgrade.level_max` from its config",
             ));
         }
         tokio::time::sleep(LEVEL_PAUSE).await;

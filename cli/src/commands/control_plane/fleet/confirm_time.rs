@@ -16,7 +16,7 @@ pub(crate) async fn run(yes: bool, context: &Context) -> Result<()> {
     let client = context.connect()?;
     let zone = context.now.time_zone();
     let preview = client.preview_time().await?;
-    if let Some(warning) = preview.as_ref().and_then(|it| warning(it, context.log_now(), zone)) {
+    if let Some(warning) = warning(&preview, context.log_now(), zone) {
         context.screen.warn(&warning);
         // JSON output comes only at the end, so the question includes the warning.
         let effect = if context.screen.is_json() { format!("{warning}.\n") } else { String::new() };
@@ -27,7 +27,7 @@ pub(crate) async fn run(yes: bool, context: &Context) -> Result<()> {
     let now = LogTime::from_millis(view.log_time_ms);
     context.screen.show(&view, |view| {
         let time = datetime::local(now, zone);
-        if preview.is_some_and(|it| it.log_time.millis_since(now) > TOLERANCE_MS) {
+        if preview.log_time.millis_since(now) > TOLERANCE_MS {
             format!("Log time was set back to {time}, and the times of backups were corrected.\n")
         } else if view.was_frozen {
             format!("Log time resumed at {time}. Lease timeouts restart from then.\n")

@@ -300,10 +300,7 @@ impl Finisher<'_> {
                 let keys = AccessKeys { personal, recovery: self.given_key(progress) };
                 let plan = client.plan_sync(&keys).await?;
                 let has_changes = plan.grants.iter().any(|it| !it.added().is_empty());
-                if !has_changes
-                    || access::confirm_plan(&plan, access::Confirmed::Nothing, self.context)
-                        .is_err()
-                {
+                if !has_changes || access::confirm_plan(&plan, false, self.context).is_err() {
                     return Ok(false);
                 }
                 self.sign(plan, &keys).await?;

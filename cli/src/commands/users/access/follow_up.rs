@@ -9,7 +9,7 @@ use client::{Client, Error, Result};
 use proto_types::Code;
 use serde::Serialize;
 
-use super::{ChangeArgs, Confirmed, confirm_plan, read_keys, render};
+use super::{ChangeArgs, confirm_plan, read_keys, render};
 use crate::context::Context;
 use crate::terminal::prompt;
 
@@ -112,7 +112,7 @@ pub(crate) async fn offer_sync(client: &Client, cluster: &str, context: &Context
         let personal = context.session.personal_key(prompt::passphrase)?;
         let keys = AccessKeys { personal, recovery: None };
         let plan = client.plan_sync(&keys).await?;
-        confirm_plan(&plan, Confirmed::Nothing, context)?;
+        confirm_plan(&plan, false, context)?;
         // The agent has not connected yet.
         client.apply_access_plan(plan, &keys, None).await
     };

@@ -151,7 +151,7 @@ pub struct GrantArgs {
     fingerprint: Option<String>,
     #[command(flatten)]
     change: ChangeArgs,
-    /// Do not ask to confirm the clusters, or the conversion of their keys
+    /// Do not ask to confirm the clusters
     #[arg(long, short)]
     yes: bool,
 }
@@ -172,7 +172,7 @@ pub struct RevokeArgs {
 pub struct SyncArgs {
     #[command(flatten)]
     change: ChangeArgs,
-    /// Do not ask to confirm the clusters, or the conversion of their keys
+    /// Do not ask to confirm the clusters
     #[arg(long, short)]
     yes: bool,
 }
@@ -328,41 +328,19 @@ fn confirm_key(key: &mut UserKey, fingerprint: Option<&str>) -> Result<()> {
 const GRANT_SCOPE: &str = "a grant reveals everything in a cluster's backups, including every Secret \
      in every namespace, whatever the user's role or Kubernetes permissions";
 
-/// The parts of a plan that the signer has already confirmed with arguments.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Confirmed {
-    Nothing,
-    Clusters,
-    Everything,
-}
-
-/// Has the signer confirm the clusters, because the coordinators control the labels, and any
-/// lockout of older versions.
-pub(crate) fn confirm_plan(
-    plan: &AccessPlan,
-    confirmed: Confirmed,
-    context: &Context,
-) -> Result<()> {
+/// Has the signer confirm the clusters, because the coordinators control the labels. `yes` means
+/// that the arguments have confirmed them.
+pub(crate) fn confirm_plan(plan: &AccessPlan, yes: bool, context: &Context) -> Result<()> {
     let describe = |grant: &PlannedGrant| {
         let (user, clusters) = (plain(&grant.key.user), plain(&grant.added().join(", ")));
         (!clusters.is_empty()).then(|| format!("{user} will be able to decrypt: {clusters}"))
     };
-    let mut lines: Vec<String> = plan.grants.iter().filter_map(describe).collect();
-    let needs_answer = confirmed == Confirmed::Nothing && !lines.is_empty();
-    let lockout = plan.lockout_warning();
-    let yes = confirmed == Confirmed::Everything || !needs_answer && lockout.is_none();
-    let action = match lines.is_empty() {
-        true => "converting the keys".to_owned(),
-        false => format!("the grant ({})", lines.join("; ")),
-    };
-    let must_ask = prompt::must_ask(&context.screen, yes, &action);
-    if !matches!(must_ask, Ok(true)) {
-        lockout.into_iter().for_each(|warning| context.screen.warn(warning));
-        return must_ask.map(drop);
+    let lines: Vec<String> = plan.grants.iter().filter_map(describe).collect();
+    let action = format!("the grant ({})", lines.join("; "));
+    if !prompt::must_ask(&context.screen, yes || lines.is_empty(), &action)? {
+        return Ok(());
     }
-    lines.extend(needs_answer.then(|| GRANT_SCOPE.to_owned()));
-    lines.extend(lockout.map(|warning| format!("warning: {warning}")));
-    prompt::confirm(&format!("{}\nSign this?", lines.join("\n")))
+    prompt::confirm(&format!("{}\n{GRANT_SCOPE}\nSign this?", lines.join("\n")))
 }
 
 pub(crate) async fn run(command: AccessCommand, context: &Context) -> Result<()> {
@@ -396,8 +374,7 @@ pub(crate) async fn run(command: AccessCommand, context: &Context) -> Result<()>
         AccessCommand::Sync(SyncArgs { change, yes }) => {
             let keys = read_keys(&change.recovery, context)?;
             let plan = client.plan_sync(&keys).await?;
-            let confirmed = if yes { Confirmed::Everything } else { Confirmed::Nothing };
-            confirm_plan(&plan, confirmed, context)?;
+            confirm_plan(&plan, yes, context)?;
             change.apply(&client, plan, &keys, context).await
         }
         AccessCommand::List(arguments) => list(&arguments, &client, context).await,
@@ -427,13 +404,10 @@ async fn grant(arguments: &GrantArgs, client: &Client, context: &Context) -> Res
     for grant in &mut plan.grants {
         confirm_key(&mut grant.key, arguments.fingerprint.as_deref())?;
     }
-    let confirmed = match choice {
-        _ if arguments.yes || arguments.fingerprint.is_some() => Confirmed::Everything,
-        ClusterChoice::Named(_) => Confirmed::Clusters,
-        ClusterChoice::Matching(_) => Confirmed::Nothing,
-    };
-    confirm_plan(&plan, confirmed, context)?;
-    if confirmed != Confirmed::Nothing {
+    let is_named = matches!(choice, ClusterChoice::Named(_));
+    let is_confirmed = arguments.yes || arguments.fingerprint.is_some() || is_named;
+    confirm_plan(&plan, is_confirmed, context)?;
+    if is_confirmed {
         context.screen.note(GRANT_SCOPE);
     }
     arguments.change.apply(client, plan, &keys, context).await

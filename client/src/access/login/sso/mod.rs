@@ -25,7 +25,6 @@ use self::provider::OidcProvider;
 pub use self::provider::{SignInPage, SignInPrompt, SsoFlow};
 use super::{ExistingLogin, Login, LoginView};
 use crate::access::enrollment::{self, FleetPins, untrusted_response};
-use crate::access::tokens::clusters::outdated_coordinator_error;
 use crate::access::tokens::issuer::EnrollTokenIssuer;
 use crate::access::tokens::profile::SsoProfile;
 use crate::connection::config;
@@ -86,7 +85,6 @@ async fn fetch_settings(client: &FleetClient) -> Result<v1::GetSsoSettingsRespon
 /// Explains the errors of the `Join` service in terms of SSO.
 fn explain(error: Error) -> Error {
     match error.code() {
-        Code::UnsupportedVersion => outdated_coordinator_error("use SSO"),
         Code::WrongFleet => error.with_remedy(NEW_PROFILE_REMEDY),
         _ => error,
     }
