@@ -3,14 +3,13 @@
 
 use std::path::PathBuf;
 
-use proto_types::{Code, Level};
+use proto_types::Code;
 use serde_json::{Value, json};
 use tests::host::ports::Port;
-use tests::host::released;
 use tests::wait::until;
 use tests::{BootstrappedFleet, Cli, text};
 
-use super::enroll::{EnrolledAgent, cluster_token, enroll_user, loopback};
+use super::enroll::{EnrolledAgent, cluster_token, enroll_user};
 use super::sso_login::SsoFleet;
 use crate::keys::personal::User;
 
@@ -262,41 +261,4 @@ async fn incident_a_laptop_is_lost() {
     let tokens = [token(&alice, "user add unlimited --role admin").await];
     admin.json("user limit alice -l team=shop").await;
     assert_tokens_refused(&company.sso.fleet, &tokens).await;
-}
-
-#[tests::second_tier]
-async fn tokens_that_0_3_0_created_end_with_their_creator() {
-    let test = "tokens_that_0_3_0_created_end_with_their_creator";
-    let Some(release) = released::below(test, Level::new(10)).last() else { return };
-    let mut fleet = BootstrappedFleet::prepare(loopback(1)).await;
-    let old = Cli::without_user().with_program(&release.program);
-    let (host, key) = (&fleet.hosts[0], fleet.directory().join("keys/recovery.pub"));
-    let mut init = old.command(&["fleet", "init", "--name", "home", "--listen", host.address()]);
-    init.args(["--dir", text(host.directory()), "--recovery-key", text(&key)]);
-    Cli::finish(init).await.success();
-    let config = host.directory().join("coordinator.toml");
-    let run = old.command(&["coordinator", "run", "--stop-with-stdin", "--config", text(&config)]);
-    fleet.hosts[0].start_with_command(run);
-    fleet.wait_until_serving().await;
-    let leaver =
-        User::in_directory("leaver", enroll_user(&fleet, "leaver", "admin", &[]).await).await;
-    let tokens = [
-        token(&leaver, "user add spare --role admin").await,
-        token(&leaver, "cluster token create --count 2").await,
-    ];
-    let kept = cluster_token(&fleet, &["harbour"]).await;
-
-    fleet.hosts[0].kill();
-    fleet.hosts[0].start();
-    fleet.wait_until_serving().await;
-    assert!(fleet.json(0, &["cluster", "token", "list"]).await[0]["creator"].is_null());
-    let report = fleet.json(0, &["user", "revoke", "leaver"]).await;
-    assert_eq!(
-        (report["ended_tokens"].as_array().map(Vec::len), &report["unknown_tokens"]),
-        (Some(2), &json!([]))
-    );
-    assert_tokens_refused(&fleet, &tokens).await;
-    EnrolledAgent::in_directory(&fleet, "harbour").enroll(&kept, &[]).await.success();
-    let unknown = fleet.run_as_admin(0, &["user", "revoke", "nobody@example.com"]).await;
-    unknown.assert_refused("an unknown address", Code::NothingMatches, &["user list"]);
 }

@@ -237,11 +237,8 @@ async fn checklist_does_not_guess_the_versioning_of_a_directory() {
 
 #[tests::second_tier]
 async fn checklist_acceptance_survives_a_release_without_checklist() {
-    let releases = released::all("checklist_acceptance_survives_a_release_without_checklist");
-    if releases.is_empty() {
-        return;
-    }
-    let old = &releases.iter().find(|it| it.commit == "0b0ac08").expect("release 0.5.0").program;
+    let test = "checklist_acceptance_survives_a_release_without_checklist";
+    let Some(old) = released::previous(test) else { return };
     let mut fleet = Fleet::prepare(TestFleetSettings::default());
     fleet.node_mut(3).set_program(old);
     fleet.start_and_wait().await;

@@ -344,7 +344,7 @@ async fn backup_and_restore_renew_their_leases_while_they_work() {
     let renewals = story.take_calls().get("RenewUpload").copied().unwrap_or(0);
     assert!(renewals >= 3, "{renewals} renewals in most of a second");
 
-    story.proxy.rewrite("OpenReadLease", |lease: &mut v1::OpenReadLeaseResponse| lease.ttl_ms = 2);
+    story.rewrite_read_leases(2);
     story.restore(1, &story.path("copy")).await;
     assert!(story.take_calls().contains_key("RenewReadLease"));
 }
@@ -354,10 +354,10 @@ async fn a_reader_renews_its_lease_until_it_is_dropped() {
     let mut story = AgentFixture::with_keys(&[]).await;
     tree::write(&story.source(), "file", b"content");
     story.backup().await;
-    story.proxy.rewrite("OpenReadLease", |lease: &mut v1::OpenReadLeaseResponse| lease.ttl_ms = 60);
+    story.rewrite_read_leases(60);
     let store = story.store(BackupSelector::Newest).await;
-    let opened = &story.proxy.take_traffic()["OpenReadLease"];
-    let asked_ms = v1::OpenReadLeaseRequest::decode(&opened.last_request[..]).unwrap().ttl_ms;
+    let opened = &story.proxy.take_traffic()["OpenBackup"];
+    let asked_ms = v1::OpenBackupRequest::decode(&opened.last_request[..]).unwrap().ttl_ms;
     assert!((60_000..=600_000).contains(&asked_ms), "minutes, and not {asked_ms} ms");
     // The reader is idle. The coordinators drop its lease once, as they would after this machine
     // was suspended.
@@ -376,6 +376,17 @@ async fn a_reader_renews_its_lease_until_it_is_dropped() {
 }
 
 #[tests::simulated]
+async fn agent_makes_no_backup_in_a_fleet_below_the_running_level() {
+    let mut story = AgentFixture::with_keys(&[]).await;
+    tree::write(&story.source(), "file", b"content");
+    story.rewrite_session(|session| session.level = 10);
+    story.start_agent();
+    assert_eq!(story.try_backup(false).await.unwrap_err().code(), Code::LevelTooLow);
+    story.reset_proxy();
+    assert_eq!(story.backup().await.sequence, 1);
+}
+
+#[tests::simulated]
 async fn a_cancelled_reader_releases_its_lease() {
     let mut story = AgentFixture::with_keys(&[]).await;
     tree::write(&story.source(), "file", b"content");
@@ -383,9 +394,7 @@ async fn a_cancelled_reader_releases_its_lease() {
     // Cancel the reader when its request for the lease is on the way.
     let requested = Arc::new(tokio::sync::Notify::new());
     let notify = requested.clone();
-    story
-        .proxy
-        .rewrite("OpenReadLease", move |_: &mut v1::OpenReadLeaseResponse| notify.notify_one());
+    story.proxy.rewrite("OpenBackup", move |_: &mut v1::OpenBackupResponse| notify.notify_one());
     tokio::select! {
         biased;
         () = requested.notified() => {}
@@ -451,9 +460,6 @@ async fn invariant_k3_unchanged_backup_requires_a_valid_signature() {
     ] {
         story.reset_proxy();
         story.rewrite_backup(2, move |real| *real = backup.clone());
-        // The coordinator would not grant a lease on the backup with the forged number.
-        let lease = v1::OpenReadLeaseResponse { lease_id: vec![9; 16].into(), ttl_ms: 60_000 };
-        story.proxy.respond("OpenReadLease", move |()| Some(Ok(lease.clone())));
         let selector = BackupSelector::Newest;
         let store = story.store(selector).await;
         let opened =

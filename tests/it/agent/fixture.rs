@@ -148,7 +148,20 @@ impl AgentFixture {
         };
         let rewrite_head = rewrite.clone();
         self.rewrite_session(move |session| rewrite_head(&mut session.head));
+        let rewrite_opened = rewrite.clone();
+        self.proxy.rewrite("OpenBackup", move |it: &mut v1::OpenBackupResponse| {
+            it.backup.iter_mut().for_each(|found| rewrite_opened(&mut found.point));
+        });
         self.proxy.rewrite("GetPoint", move |it: &mut v1::GetPointResponse| rewrite(&mut it.point));
+    }
+
+    /// Falsifies the duration of all later read leases.
+    pub(crate) fn rewrite_read_leases(&self, ttl_ms: u64) {
+        self.proxy.rewrite("OpenBackup", move |it: &mut v1::OpenBackupResponse| {
+            it.lease.iter_mut().for_each(|lease| lease.ttl_ms = ttl_ms);
+        });
+        self.proxy
+            .rewrite("OpenReadLease", move |it: &mut v1::OpenReadLeaseResponse| it.ttl_ms = ttl_ms);
     }
 
     /// Serves a forged bundle, and returns its catalog entry.

@@ -154,28 +154,6 @@ async fn unreported_mass_deletion_is_raised_when_the_agent_starts() {
     assert_loss(&agent, DELETION, 1).await;
 }
 
-#[tests::simulated]
-async fn mass_deletion_uses_a_timed_hold_below_level_8() {
-    let mut fleet = Fleet::prepare(TestFleetSettings::default());
-    for id in NODES {
-        fleet.node(id).edit_config("[limits]", "[upgrade]\nlevel_max = 7\n[limits]");
-    }
-    fleet.start_and_wait().await;
-    let agent = agent_with_files(&fleet, "harbour").await;
-    delete(&agent, 0..8);
-    agent.backup().await;
-    assert_eq!(losses(&agent).await, [(DELETION.to_owned(), Vec::new())]);
-    let holds = agent.cli.json(&["backup", "holds"]).await;
-    assert!(holds.to_string().contains("harbour@1"), "{holds}");
-
-    // Without held backups, `restore` names the last backup that is not empty.
-    delete(&agent, 8..20);
-    agent.backup().await;
-    let done = agent.restore(&[], &fleet.scratch("empty")).await;
-    assert_eq!(done.error().0, Code::NothingMatches.as_str());
-    assert_eq!(done.json()["held_backups"][0]["point"], "harbour@2");
-}
-
 #[tests::second_tier]
 async fn mass_loss_in_command_output_is_found() {
     let fleet = SharedFleet::fleet().await;

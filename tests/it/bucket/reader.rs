@@ -7,12 +7,10 @@ use proto_types::Code;
 use serde_json::{Value, json};
 use tests::cli::CliOutput;
 use tests::faults::crash_points::noise;
-use tests::host::released;
-use tests::host::released::LEVEL_0_2_0;
 use tests::host::tree::{Tree, assert_same};
 use tests::servers::s3::S3Operation;
 use tests::wait::until_true;
-use tests::{Agent, Cli, Fleet, KubeServer, S3, TestFleetSettings, text};
+use tests::{Agent, Cli, Fleet, KubeServer, S3, text};
 
 use crate::bucket::recovery::{files, move_to_bucket};
 use crate::retention::pruning::{agent_of, change_and_back_up};
@@ -357,26 +355,4 @@ async fn unverified_backup_reaches_a_cluster_only_with_its_fingerprint() {
     server.delete(app).await;
     machine.json(&restore, &["--kek", text(&kek)]).await;
     assert!(server.has(app).await);
-}
-
-#[tests::second_tier]
-async fn bucket_of_a_release_is_readable() {
-    // The stored fleet of release 0.2.0 has no bucket.
-    for release in released::for_mixed_fleets_from("bucket_of_a_release_is_readable", LEVEL_0_2_0) {
-        let mut fleet = Fleet::prepare(TestFleetSettings::single());
-        fleet.node_mut(1).set_program(&release.program);
-        fleet.start_and_wait().await;
-        let (cli, source) =
-            (fleet.admin_cli().with_program(&release.program), fleet.scratch("source"));
-        let tables = format!("[[sources]]\nkind = \"directory\"\npath = {source:?}\n");
-        let mut agent = Agent::enroll_with_cli(cli, &fleet, "harbour", &source, &tables).await;
-        let first = change_and_back_up(&agent, 1).await;
-        let (_, machine) = start_using_directory(&mut fleet).await;
-        let second = change_and_back_up(&agent, 2).await;
-        agent.kill();
-        fleet.node_mut(1).kill();
-        let (kek, shares) = (agent.kek(), fleet.recovery_shares());
-        machine.assert_restores("harbour", &share_flags(&shares), &second).await;
-        machine.assert_restores("harbour@1", &["--kek", text(&kek)], &first).await;
-    }
 }

@@ -7,7 +7,6 @@ use std::path::Path;
 use proto_types::Code;
 use serde_json::{Value, json};
 use tests::faults::crash_points::{copy_tree, noise};
-use tests::host::released::{self, LEVEL_0_2_0};
 use tests::host::tree::Tree;
 use tests::wait::until_true;
 use tests::{Agent, Fleet, TestFleetSettings, text};
@@ -255,47 +254,4 @@ async fn unclaimed_restore_warns_that_level_10_empties_the_bucket() {
 #[tests::simulated(second_tier)]
 async fn unclaimed_restore_does_not_warn_of_deletion_at_level_11() {
     assert!(!warns_of_emptied_bucket(11).await);
-}
-
-#[tests::second_tier]
-async fn histories_of_release_0_2_0_are_merged_and_its_agent_continues() {
-    let releases = released::all("histories_of_release_0_2_0_are_merged_and_its_agent_continues");
-    let Some(release) = releases.iter().find(|it| it.level == LEVEL_0_2_0) else { return };
-    let bucket = tempfile::tempdir().expect("a directory");
-    let mut fleet = fleet_with_bucket(bucket.path());
-    fleet.node_mut(1).set_program(&release.program);
-    start(&mut fleet).await;
-    move_to_bucket(&fleet).await;
-    let (source, old_cli) =
-        (fleet.scratch("source"), fleet.admin_cli().with_program(&release.program));
-    let tables = format!("[[sources]]\nkind = \"directory\"\npath = {:?}\n", text(&source));
-    let agent = Agent::enroll_with_cli(old_cli, &fleet, "harbour", &source, &tables).await;
-    back_up(&agent, 1).await;
-    take_image(&mut fleet).await;
-    for seed in [2, 3] {
-        back_up(&agent, seed).await;
-    }
-    let lost = back_up(&agent, 4).await;
-    // After the rollback, this release may delete the head record of the first backup 2.
-    until_true("a full record lists the lost history", async || {
-        let records = files(&bucket.path().join("catalog"));
-        records.iter().any(|it| text(it).contains("/4-") && text(it).ends_with(".full"))
-    })
-    .await;
-    roll_back(&mut fleet).await;
-    let newest = back_up(&agent, 5).await;
-    let snapshot = save_snapshot(&fleet, "rolled-back").await;
-
-    fleet.node_mut(1).set_program(&tests::host::binary::strongroom());
-    let catalog = recover(&mut fleet, &snapshot, &[]).await;
-    assert_eq!(catalog["forked_clusters"], json!(["harbour"]), "{catalog}");
-    let (cli, kek) = (fleet.admin_cli(), agent.kek());
-    let numbers = backup_sequences(&cli, "harbour").await;
-    for (number, tree) in numbers.iter().rev().zip([newest, lost]) {
-        let (id, to) = (format!("harbour@{number}"), fleet.scratch(&number.to_string()));
-        cli.json(&["restore", "--point", &id, "--kek", text(&kek), "--to", text(&to)]).await;
-        tests::host::tree::assert_same(&tree, &Tree::read(&to));
-    }
-    let next = back_up(&agent, 6).await;
-    assert_newest(&fleet, &agent, &next).await;
 }

@@ -260,10 +260,8 @@ async fn restart_elsewhere(
 #[tests::second_tier]
 async fn dev_reuses_a_moved_directory_of_a_release() {
     let test = "dev_reuses_a_moved_directory_of_a_release";
-    // Release 0.2.0 is the last one that keeps its certificates in `pki`.
-    for release in released::for_mixed_fleets_from(test, released::LEVEL_0_2_0) {
-        move_and_resume(release.program.clone()).await;
-    }
+    let Some(release) = released::previous(test) else { return };
+    move_and_resume(release.to_owned()).await;
 }
 
 /// Runs `creator`, moves its directory, deletes two configs, and resumes with this version.

@@ -4,5 +4,4 @@ mod cli;
 mod newer_formats;
 mod releases;
 mod skew;
-mod sso_login;
 mod upgrade;

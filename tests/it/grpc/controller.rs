@@ -3,10 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use proto_types::Level;
 use serde_json::{Value, json};
 use tests::host::binary::workspace;
-use tests::host::released;
 use tests::servers::peers::{client, clients_available, tied_to_stdin};
 use tests::wait::{until, until_true};
 use tests::{BootstrappedFleet, Cli, text};
@@ -239,22 +237,5 @@ async fn grpc_clients_survive_ca_rotations() {
     }
     let fleet = BootstrappedFleet::prepare(loopback(1)).await;
     let _ = fleet.init(&[]).await.success();
-    check_rotations(fleet).await;
-}
-
-/// The root of such a fleet allows only one CA below it.
-#[tests::second_tier]
-async fn grpc_clients_survive_ca_rotations_in_a_fleet_of_a_release() {
-    const NAME: &str = "grpc_clients_survive_ca_rotations_in_a_fleet_of_a_release";
-    if let Err(reason) = clients_available() {
-        return tests::skip::skip(NAME, &reason);
-    }
-    let Some(release) = released::below(NAME, Level::new(11)).last() else { return };
-    let fleet = BootstrappedFleet::prepare(loopback(1)).await;
-    let (host, mut init) = (&fleet.hosts[0], Command::new(&release.program));
-    init.args(["fleet", "init", "--name", "home", "--listen", host.address(), "--dir"])
-        .arg(host.directory());
-    init.arg("--recovery-key").arg(fleet.directory().join("keys/recovery.pub"));
-    let _ = Cli::finish(init).await.success();
     check_rotations(fleet).await;
 }

@@ -14,7 +14,7 @@ use tests::protocol::test_bundles::{BackupFiles, ParentBundles, TestFileContent}
 use tests::wait::until_true;
 use tests::{Agent, Fleet, GrpcResultExt, TestPrincipal, text as path_str};
 
-const GET_POINT: &str = "/strongroom.v1.Catalog/GetPoint";
+const OPEN_BACKUP: &str = "/strongroom.v1.Catalog/OpenBackup";
 const OPEN_SESSION: &str = "/strongroom.v1.Backup/OpenAgentSession";
 
 async fn newest(fleet: &Fleet, cluster: &str, sequence: u64) -> v1::GetPointResponse {
@@ -157,9 +157,9 @@ async fn invariant_k3_clients_detect_tampered_responses() {
     let noticed = [Code::Rollback, Code::WrongCluster, Code::BadSignature, Code::WrongKey];
     for (what, backup) in lies {
         liar.rewrite_responses(move |path, message| {
-            let mut answer = v1::GetPointResponse::decode(message).ok()?;
-            answer.point = Some(backup.clone());
-            (path == GET_POINT).then(|| answer.encode_to_vec())
+            let mut answer = v1::OpenBackupResponse::decode(message).ok()?;
+            answer.backup.as_mut()?.point = Some(backup.clone());
+            (path == OPEN_BACKUP).then(|| answer.encode_to_vec())
         });
         let (done, to) = restore("lied").await;
         let is_noticed = noticed.iter().any(|code| done.check_refused(what, *code, &[]).is_ok());
@@ -172,9 +172,9 @@ async fn invariant_k3_clients_detect_tampered_responses() {
     let forged = forged_catalog_entry(&second, &forged);
     let served = forged.clone();
     liar.rewrite_responses(move |path, message| {
-        let mut answer = v1::GetPointResponse::decode(message).ok()?;
-        answer.point = Some(served.clone());
-        (path == GET_POINT).then(|| answer.encode_to_vec())
+        let mut answer = v1::OpenBackupResponse::decode(message).ok()?;
+        answer.backup.as_mut()?.point = Some(served.clone());
+        (path == OPEN_BACKUP).then(|| answer.encode_to_vec())
     });
     let (to, recovery) = (fleet.scratch("out").join("forged"), fleet.recovery_files());
     let by_recovery = ["--to", path_str(&to), "--recovery-key", path_str(&recovery)];

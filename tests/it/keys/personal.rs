@@ -8,9 +8,8 @@ use proto::identity::{Principal, Role};
 use proto_types::Code;
 use serde_json::{Value, json};
 use tests::cli::{CliOutput, clear_inherited_env};
-use tests::host::released;
-use tests::wait::{until, until_true};
-use tests::{Agent, BootstrappedFleet, Cli, Fleet, TestFleetSettings, TestPrincipal, text};
+use tests::wait::until_true;
+use tests::{Agent, BootstrappedFleet, Cli, Fleet, TestPrincipal, text};
 use tokio::io::AsyncWriteExt;
 
 use crate::access::enroll::{EnrolledAgent, cluster_token, enroll_user, loopback};
@@ -285,39 +284,6 @@ async fn login_with_shares_makes_only_an_admin_a_signer() {
 }
 
 #[tests::simulated]
-async fn only_first_grant_after_an_upgrade_warns() {
-    let extra = "[upgrade]\nlevel_max = 7\n".to_owned();
-    let settings = TestFleetSettings { extra: extra.clone(), ..TestFleetSettings::single() };
-    let mut fleet = Fleet::start_with(settings).await;
-    let (mut harbour, mut lab) =
-        tokio::join!(enroll(&fleet, "harbour", "env=prod"), enroll(&fleet, "lab", "env=test"));
-    fleet.stop_all().await;
-    fleet.node(1).edit_config(&extra, "");
-    fleet.start_and_wait().await;
-    fleet.status_when("a higher level", |status| status.level > 7).await;
-    for agent in [&mut harbour, &mut lab] {
-        agent.stop().await;
-        agent.start().await;
-        back_up(agent, "upgraded").await;
-    }
-    let (_quay, admin, alice) = tokio::join!(
-        enroll(&fleet, "quay", "env=new"),
-        User::first_signer(&fleet),
-        User::new(&fleet, "alice", Role::Viewer)
-    );
-    let warnings = async |command: &str| admin.json(command).await["warnings"].to_string();
-    assert_eq!(warnings("access grant root --cluster quay").await, "null");
-    let unconfirmed = admin.run("access grant root --cluster harbour").await;
-    unconfirmed.assert_refused("no terminal", Code::InvalidArgument, &["--yes"]);
-    let first = warnings("access grant root --cluster harbour --yes").await;
-    assert!(first.contains("harbour") && first.contains("0.2.0"), "{first}");
-    assert_eq!(warnings(&alice.grant("-l env=prod")).await, "null");
-    admin.json("cluster label lab env=prod").await;
-    let synced = warnings("access sync --yes").await;
-    assert!(synced.contains("for lab") && !synced.contains("harbour"), "{synced}");
-}
-
-#[tests::simulated]
 async fn grant_to_replacement_key_reports_all_clusters() {
     let fleet = Fleet::start_single().await;
     let (_harbour, _quay, admin, ann) = tokio::join!(
@@ -429,43 +395,4 @@ async fn signers_change_and_survive_a_recovery_key_rotation() {
     harbour.kill();
     let revoked = root.run("access revoke bob --timeout 1s").await;
     revoked.assert_refused("an offline agent", Code::Partial, &["harbour"]);
-}
-
-#[tests::second_tier]
-async fn compatibility_old_agents_keys_are_shared_only_by_name() {
-    let test = "compatibility_old_agents_keys_are_shared_only_by_name";
-    let Some(release) = released::below(test, released::LEVEL_0_2_0).last() else { return };
-    let fleet = Fleet::start_single().await;
-    let old = fleet.admin_cli().with_program(&release.program);
-    let source = fleet.scratch("source");
-    let tables = format!("[[sources]]\nkind = \"directory\"\npath = {source:?}\n");
-    let mut agent = Agent::enroll_with_cli(old, &fleet, "harbour", &source, &tables).await;
-    back_up(&agent, "old").await;
-    agent.kill();
-    let (admin, shares) = (User::first_signer(&fleet).await, share_flags(&fleet.recovery_shares()));
-    let by_selector = admin.run(&admin.grant(&format!("--all {shares}"))).await;
-    by_selector.assert_refused("an old agent", Code::Partial, &["harbour"]);
-    assert_eq!(by_selector.json()["pending"][0]["state"], "unsupported");
-    let _ = agent.restore(&[], &fleet.scratch("targets").join("old")).await.success();
-    assert!(!agent.findings().await.to_string().contains("agent-too-old"));
-
-    let by_name = admin.grant(&format!("--cluster harbour {shares}"));
-    let granted = until("the agent is offline", async || {
-        Some(admin.run(&by_name).await).filter(|output| output.exit == 0)
-    });
-    let warnings = granted.await.json()["warnings"].to_string();
-    assert!(warnings.contains("agent of harbour"), "{warnings}");
-    assert_eq!(admin.restore("harbour").await.unwrap(), "old");
-
-    // The old agent cannot read the converted keys.
-    let is_reported =
-        async || admin.json("finding list").await.to_string().contains("agent-too-old");
-    agent.start().await;
-    until_true("the agent is reported as too old", async || is_reported().await).await;
-    assert_ne!(agent.try_backup().await.exit, 0);
-    agent.stop().await;
-    agent.cli = fleet.admin_cli();
-    agent.start().await;
-    back_up(&agent, "new").await;
-    until_true("the upgrade clears the finding", async || !is_reported().await).await;
 }

@@ -3,14 +3,13 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use proto::identity::Role;
 use serde_json::{Value, json};
 use tests::servers::kube::proxy::{KubeProxy, KubeProxyFault};
 use tests::wait::until_true;
-use tests::{Agent, Cli, KubeServer, SharedFleet, text};
+use tests::{Agent, Cli, KubeServer, text};
 
 use crate::history::changes::{run_human_output, run_json_output};
-use crate::kubernetes::backup::{newest, source, start_cluster};
+use crate::kubernetes::backup::{newest, start_cluster};
 use crate::kubernetes::restore::arguments_by;
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
@@ -147,64 +146,6 @@ async fn kubernetes_changes_name_only_managers_that_made_them() {
         audited[1].starts_with("succeeded: to kubernetes; 0 created, 1 overwritten"),
         "{audited:?}"
     );
-}
-
-#[tests::second_tier]
-async fn kubernetes_field_managers_are_compatible_with_releases() {
-    let test = "kubernetes_field_managers_are_compatible_with_releases";
-    let fleet = SharedFleet::fleet().await;
-    let directory = fleet.scratch("server");
-    let Some(release) =
-        tests::host::released::below(test, tests::host::released::LEVEL_0_2_0).last()
-    else {
-        return;
-    };
-    let Some(server) = KubeServer::start(test, &directory).await else { return };
-    let map = create_map(&server, "app").await;
-    let tables = source(&server, "admin", "");
-    let admin = fleet.user(Role::Admin);
-    let new = Cli::for_fleet(&fleet.scratch("admin"), &fleet.addresses(), admin.files());
-    let old = new.with_program(&release.program);
-    let mut agent =
-        Agent::enroll_with_cli(old.clone(), &fleet, fleet.cluster(), &directory, &tables).await;
-    agent.backup().await;
-
-    // The upgraded agent has no version cache, so it reads every object again.
-    agent.stop().await;
-    std::fs::remove_dir_all(agent.directory().join("cache/hints")).expect("it is removed");
-    let config = std::fs::read_to_string(agent.config()).expect("a config");
-    agent.cli = new;
-    agent.start().await;
-    agent.backup().await;
-    let unchanged = agent.backup().await;
-    let listed = agent.cli.json(&["backup", "list", "--cluster", &agent.cluster]).await;
-    let added: Vec<&Value> =
-        listed.as_array().expect("a list").iter().map(|it| &it["added_bytes"]).collect();
-    assert!(added[0] == 0 && added[1].as_u64() < Some(4096), "{listed}");
-    let view = run_json_output(&[&agent], &["changes", &agent.cluster, "--all"]).await;
-    assert_eq!(view["groups"], json!([]));
-
-    // A watching agent attributes the first change, although the old version has no record.
-    agent.stop().await;
-    std::fs::write(agent.config(), config.replace("on_change = false\n", "")).expect("written");
-    agent.start().await;
-    update(&server, "alice", &map, |map| map["data"]["a"] = "2".into()).await;
-    until_true("the change is backed up", async || {
-        let history = ["backup", "history", "cm/app", "--cluster", &agent.cluster];
-        let view = run_json_output(&[&agent], &history).await;
-        view["items"][0]["states"][0]["field_managers"] == json!(["alice"])
-    })
-    .await;
-    assert!(newest(&agent).await > unchanged);
-
-    // A released CLI ignores the record, and does not restore it.
-    agent.cli = old;
-    let files = fleet.scratch("targets").join("files");
-    let report = agent.restore(&[], &files).await.success().json();
-    assert_eq!(report["report"]["attributes_not_set"], 0, "{report}");
-    let restored =
-        std::fs::read_to_string(files.join("core/ConfigMap/default/app")).expect("a file");
-    assert!(restored.contains(r#""a":"2""#) && !restored.contains("alice"), "{restored}");
 }
 
 #[tests::second_tier]

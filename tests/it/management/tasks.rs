@@ -172,34 +172,6 @@ async fn invariant_m1_agent_limits_the_rate_of_requests() {
     assert_eq!(agent.cli.json(&["task", "show", &tasks[5]]).await["state"], "running");
 }
 
-#[tests::second_tier]
-async fn task_and_policy_show_released_agents_as_unsupported() {
-    let test = "task_and_policy_show_released_agents_as_unsupported";
-    let releases = tests::host::released::below(test, tests::host::released::LEVEL_0_2_0);
-    if releases.is_empty() {
-        return;
-    }
-    let fleet = Fleet::start_single().await;
-    let cli = fleet.admin_cli();
-    apply_policy(&fleet, r#"[{name: all, clusters: {}, schedule: "0 * * * *", drill: daily}]"#)
-        .await;
-    for (number, program) in releases.iter().map(|release| &release.program).enumerate() {
-        let cluster = format!("old-{number}");
-        let source = fleet.scratch(&cluster);
-        std::fs::write(source.join("file"), "text").unwrap();
-        let tables = format!("[[sources]]\nkind = \"directory\"\npath = {source:?}\n");
-        let agent =
-            Agent::enroll_with_cli(cli.with_program(program), &fleet, &cluster, &source, &tables)
-                .await;
-        agent.backup().await;
-        let task = create(&cli, &["backup", "now", "--cluster", &cluster]).await;
-        assert_eq!(cli.json(&["task", "show", &task]).await["runs"][0]["state"], "unsupported");
-        let protection = protection(&fleet, &cluster).await;
-        assert_eq!(protection.status(), v1::PolicyStatus::Unsupported);
-        assert!(protection.sources[0].last_complete_ms > 0);
-    }
-}
-
 #[tests::simulated]
 async fn task_ends_with_a_backup_through_a_coordinator_that_is_catching_up() {
     let mut fleet = Fleet::start().await;

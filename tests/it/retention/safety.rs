@@ -122,18 +122,15 @@ fn delete(source: &Path, numbers: std::ops::Range<u32>) {
 }
 
 #[tests::second_tier(flavor = "multi_thread")]
-async fn invariant_b6_last_good_backup_survives_every_agent_release() {
+async fn invariant_b6_last_good_backup_survives_current_and_previous_agent() {
+    let test = "invariant_b6_last_good_backup_survives_current_and_previous_agent";
     if let Err(reason) = tests::skip::faketime() {
-        return tests::skip::skip(
-            "invariant_b6_last_good_backup_survives_every_agent_release",
-            &reason,
-        );
+        return tests::skip::skip(test, &reason);
     }
     let fleet = start_fleet_keeping_last_two("").await;
     let cli = fleet.admin_cli();
     let mut programs = vec![tests::host::binary::strongroom()];
-    let releases = released::all("invariant_b6_last_good_backup_survives_every_agent_release");
-    programs.extend(releases.iter().map(|release| release.program.clone()));
+    programs.extend(released::previous(test).map(ToOwned::to_owned));
     let (fleet, cli) = (&fleet, &cli);
     let trials = programs.iter().enumerate().map(async |(index, program)| {
         let cluster = format!("cluster-{index}");
@@ -182,14 +179,6 @@ async fn invariant_b6_last_good_backup_survives_every_agent_release() {
     });
     let agents = futures::future::join_all(trials).await;
 
-    let policy = fleet.node(1).directory().join("first.yaml");
-    for arguments in [&["status"][..], &["policy", "apply", tests::text(&policy)]] {
-        let warnings = Cli::finish(cli.table_command(arguments)).await.success().stderr;
-        for (index, (cluster, _)) in agents.iter().enumerate() {
-            let is_outdated = index > 0 && releases[index - 1].level < released::LEVEL_0_2_0;
-            assert_eq!(warnings.contains(cluster), is_outdated, "{cluster}: {warnings}");
-        }
-    }
     for (cluster, (agent, source)) in &agents {
         for finding in findings_holding_first_backup(cli, cluster).await {
             let field = |name: &str| finding[name].as_str().expect("text");
@@ -200,13 +189,6 @@ async fn invariant_b6_last_good_backup_survives_every_agent_release() {
                     .filter(|_| !field("subject").is_empty()),
             );
             cli.json(&clear).await;
-        }
-        // Level 7 agents also place a timed hold, which outlasts the finding.
-        let holds = cli.json(&["backup", "holds"]).await;
-        let mut holds = holds.as_array().expect("a list").iter();
-        if let Some(hold) = holds.find(|hold| hold["point"] == format!("{cluster}@1")) {
-            assert!(hold["finding"].is_null() && cluster != "cluster-0", "{hold}");
-            continue;
         }
         // The largest recent backup is kept regardless of the findings.
         fill(source);

@@ -2,9 +2,8 @@
 
 use proto_types::Code;
 use serde_json::{Value, json};
-use tests::host::released;
 use tests::servers::vault::{Vault, VaultClusterOptions, synthetic};
-use tests::{Agent, Cli, SharedFleet, text};
+use tests::{Cli, text};
 
 use crate::vault::backup::{
     assert_findings, back_up, back_up_complete, enroll_agent, item, outcome, restore, show,
@@ -120,38 +119,6 @@ async fn vault_with_every_feature_configured_is_complete_and_restorable() {
     let header = vault.call("GET", "sys/config/ui/headers/X-Frame-Options", Value::Null).await;
     assert_eq!(header["data"]["value"], "DENY");
     back_up_complete(&agent).await;
-}
-
-#[tests::second_tier]
-async fn vault_backup_that_0_3_0_marked_as_damaged_is_restorable() {
-    let test = "vault_backup_that_0_3_0_marked_as_damaged_is_restorable";
-    let Some(release) = released::all(test).iter().find(|it| it.commit == "ae39e31") else {
-        return;
-    };
-    let plan = VaultClusterOptions { more: "ui = true".into(), ..VaultClusterOptions::default() };
-    let Some(mut vault) = Vault::start(test, plan).await else { return };
-    vault.call("POST", "sys/config/ui/headers/X-Frame-Options", json!({"values": ["DENY"]})).await;
-    let (fleet, tables) = (SharedFleet::fleet().await, table(&vault).await);
-    let (cli, source) = (fleet.admin_cli(), fleet.scratch("source"));
-    let old = cli.with_program(&release.program);
-    let mut agent = Agent::enroll_with_cli(old, &fleet, fleet.cluster(), &source, &tables).await;
-    let (backup, status) = back_up(&agent).await;
-    assert_eq!(status, DAMAGED);
-    agent.cli = cli;
-    let before = show(&agent, backup).await;
-
-    let keys = vault.keys_file();
-    let with_keys = ["--to-vault", "--vault-keys", text(&keys)];
-    vault.call("DELETE", "secret/metadata/first", Value::Null).await;
-    restore(&agent, backup, &[&with_keys[..], &["--include", "secret/first"]].concat())
-        .await
-        .success();
-    vault.wipe().await;
-    let without_keys = restore(&agent, backup, &["--to-vault"]).await;
-    without_keys.assert_refused("no keys", Code::KeyMissing, &["--vault-keys"]);
-    restore(&agent, backup, &with_keys).await.success();
-    assert_eq!(vault.get("secret/first").await["is"], "there");
-    assert_eq!(show(&agent, backup).await["proofs"], before["proofs"]);
 }
 
 /// Flips a bit on disk in the entries whose names contain one of `names`.

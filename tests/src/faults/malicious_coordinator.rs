@@ -4,8 +4,8 @@
 //!
 //! Methods are identified by their bare name, such as `CommitPoint`.
 //!
-//! By default, the proxy lacks the bulk read methods, like an older release, so that a test can
-//! intercept each step of a read.
+//! By default, the proxy sends no data ahead, so that a test can intercept every read as a call of
+//! `ReadBundle`.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -42,8 +42,6 @@ type ResponseRewriter = Box<dyn Fn(&str, &[u8]) -> Option<Vec<u8>> + Send>;
 /// Returns the result for an encoded request, or `None` to forward the request.
 type Responder = Box<dyn FnMut(&[u8]) -> Option<Result<Vec<u8>, Status>> + Send>;
 type MessageStream = BoxStream<'static, Result<Vec<u8>, Status>>;
-
-const BULK_READ_METHODS: [&str; 2] = ["OpenBackup", "ReadRanges"];
 
 /// A failure of one call.
 #[derive(Debug, Clone, Copy)]
@@ -198,7 +196,7 @@ impl MaliciousCoordinator {
         self.state.lock().generation = Some(generation);
     }
 
-    /// Serves the bulk read methods too, until [`Self::reset`].
+    /// Serves `ReadRanges` and the bundles of `OpenBackup` too, until [`Self::reset`].
     pub fn enable_bulk_reads(&self) {
         self.state.lock().has_bulk_reads = true;
     }
@@ -317,8 +315,7 @@ impl ProxiedCall {
     ) -> Result<Response<MessageStream>, Status> {
         let (metadata, _, mut rest) = request.into_parts();
         let first = rest.message().await?;
-        let is_bulk_read = BULK_READ_METHODS.contains(&method_name(self.path.path()));
-        if is_bulk_read && !self.state.lock().has_bulk_reads {
+        if method_name(self.path.path()) == "ReadRanges" && !self.state.lock().has_bulk_reads {
             return Err(Status::unimplemented(""));
         }
         self.record(|traffic| {
@@ -372,7 +369,12 @@ impl ProxiedCall {
             Some(transport_error) => Status::unavailable(transport_error.to_string()),
             None => status,
         })?;
-        let rewrite = move |message: Vec<u8>| {
+        let rewrite = move |mut message: Vec<u8>| {
+            if method_name(self.path.path()) == "OpenBackup" && !self.state.lock().has_bulk_reads {
+                let mut opened = v1::OpenBackupResponse::decode(&message[..]).expect("a response");
+                opened.bundles.clear();
+                message = opened.encode_to_vec();
+            }
             self.record(|traffic| traffic.response_bytes += message.len());
             self.state.lock().rewriters.iter().fold(message, |message, rewrite| {
                 rewrite(self.path.path(), &message).unwrap_or(message)

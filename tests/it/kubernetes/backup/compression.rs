@@ -23,19 +23,11 @@ async fn kubernetes_dictionaries_shrink_backups_and_survive_damage() {
         server.create(MAPS, &map).await;
     }
 
-    // An agent without dictionaries makes the first backup, if one is available.
-    let admin = fleet.user(proto::identity::Role::Admin);
-    let new = Cli::for_fleet(&fleet.scratch("admin"), &fleet.addresses(), admin.files());
-    let release = tests::host::released::below(test, tests::host::released::LEVEL_0_2_0).last();
-    let old = release.map(|release| new.with_program(&release.program));
-    let first = old.clone().unwrap_or(new.clone());
     let tables = source(&server, "admin", "");
-    let mut agent =
-        Agent::enroll_with_cli(first, &fleet, fleet.cluster(), &directory, &tables).await;
-    let first = agent.backup().await;
-    agent.stop().await;
-    agent.cli = new;
-    agent.start().await;
+    let agent =
+        Agent::enroll_with_cli(fleet.admin_cli(), &fleet, fleet.cluster(), &directory, &tables)
+            .await;
+    let first = format!("{}@{}", agent.cluster, agent.backup().await);
     let full =
         agent.cli.json(&["backup", "now", "--full", "--config", text(&agent.config())]).await;
     // Compressed separately, each ConfigMap would need more than its 4,000 random bytes.
@@ -58,23 +50,14 @@ async fn kubernetes_dictionaries_shrink_backups_and_survive_damage() {
         };
         (output, (0..COUNT).flat_map(read).filter(|json| json.contains(&shared)).count())
     };
-    assert_eq!(
-        restore(&agent.cli, "first", &[&format!("{}@{first}", agent.cluster)]).await.1,
-        COUNT
-    );
+    assert_eq!(restore(&agent.cli, "first", &[&first]).await.1, COUNT);
     assert_eq!(restore(&agent.cli, "newest", &[&newest]).await.1, COUNT);
-    if let Some(old) = old {
-        assert_eq!(
-            restore(&old, "old", &["--point", &newest]).await.0.error().0,
-            "UNSUPPORTED_VERSION"
-        );
-    }
 
     // The bundle's first record is a dictionary, which has a second copy.
     let export = directory.join("backup.srx");
-    agent.cli.json(&["backup", "export", "--point", &newest, "--out", text(&export)]).await;
+    agent.cli.json(&["backup", "export", "--point", &first, "--out", text(&export)]).await;
     let mut bytes = std::fs::read(&export).unwrap();
-    let lead = bytes.windows(11).position(|it| it == b"strgroom\x04\0\x01").unwrap();
+    let lead = bytes.windows(11).position(|it| it == b"strgroom\x05\0\x01").unwrap();
     bytes[lead + 100] ^= 1;
     std::fs::write(&export, bytes).unwrap();
     let (output, restored) =
@@ -129,13 +112,6 @@ async fn kubernetes_helm_releases_are_stored_without_base64() {
     assert!((3 << 16..4 << 16).contains(&added), "{added}");
 
     let (to, kek) = (fleet.scratch("helm").join("restored"), agent.kek());
-    let restore = ["restore", "--to", text(&to), "--kek", text(&kek), "--point", &backup];
-    let released = tests::host::released::below(test, proto_types::Level::new(9));
-    if let Some(old) = released.last() {
-        let output = agent.cli.with_program(&old.program).run(&restore).await;
-        assert_eq!(output.error().0, "UNSUPPORTED_VERSION");
-    }
-    let to = to.with_file_name("new");
     agent.cli.json(&["restore", "--to", text(&to), "--kek", text(&kek), &backup]).await;
     let restored = std::fs::read_to_string(to.join("core/Secret/default").join(name(2))).unwrap();
     assert!(restored.contains(&BASE64_STANDARD.encode(release(2))));

@@ -3,13 +3,12 @@
 
 use proto_types::Code;
 use serde_json::{Value, json};
-use tests::host::released;
 use tests::wait::{until, until_true};
 use tests::{Agent, KubeServer};
 
 use crate::cli::warnings::warnings;
-use crate::kubernetes::backup::{items, source, start_cluster};
-use crate::kubernetes::restore::{arguments_by, restore};
+use crate::kubernetes::backup::{items, start_cluster};
+use crate::kubernetes::restore::restore;
 
 const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 const MOUSE: &str = "zoo.example.com/Mouse/dock/one";
@@ -94,12 +93,6 @@ async fn kubernetes_kinds_resolve_from_stored_discovery() {
         with_key(&agent, &["changes", "--cluster", &agent.cluster, "-n", "dock,nosuch"]).await;
     assert_eq!(warnings(&changes).len(), 1, "{changes}");
 
-    // Each feature level must be able to read a backup that stores discovery data.
-    for release in released::all(test) {
-        let arguments = arguments_by(&agent, &server.kubeconfig("admin"), &["-n", "dock"]);
-        let _ = agent.cli.with_program(&release.program).run(&arguments).await.success();
-    }
-
     server.delete(&format!("{CRDS}/mice.zoo.example.com")).await;
     until_true("the CRD is gone", async || !server.has("/apis/zoo.example.com/v1").await).await;
     for _ in 0..2 {
@@ -127,31 +120,6 @@ async fn kubernetes_label_selectors_choose_objects_in_backups() {
     assert_eq!(paths(&diff["added"]), labeled);
     let history = ["backup", "history", "cm,secret", "one", "--cluster", cluster, "-l", "app!=web"];
     assert_eq!(paths(&with_key(&agent, &history).await["items"]), ["core/Secret/dock/one"]);
-}
-
-#[tests::second_tier]
-async fn kubernetes_kinds_of_older_backups_come_from_crds() {
-    let test = "kubernetes_kinds_of_older_backups_come_from_crds";
-    let fleet = tests::SharedFleet::fleet().await;
-    let Some(oldest) = released::all(test).first() else { return };
-    let Some(server) = KubeServer::start(test, &fleet.scratch("server")).await else { return };
-    populate(&server).await;
-    let tables = source(&server, "admin", "");
-    let agent = Agent::enroll_with_cli(
-        fleet.admin_cli().with_program(&oldest.program),
-        &fleet,
-        fleet.cluster(),
-        &fleet.scratch("source"),
-        &tables,
-    )
-    .await;
-    agent.backup().await;
-    let mut agent = agent;
-    agent.cli = agent.cli.with_program(&tests::host::binary::strongroom());
-    assert_eq!(planned(&agent, &server, &["--kind", "ms/one"]).await, [MOUSE]);
-    let history =
-        with_key(&agent, &["backup", "history", "mice", "--cluster", &agent.cluster]).await;
-    assert_eq!(paths(&history["items"]), [MOUSE]);
 }
 
 #[tests::second_tier]

@@ -13,7 +13,7 @@ use proto_types::{Code, Level};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use tests::cli::CliOutput;
-use tests::host::released::{self, LEVEL_0_2_0, ReleasedVersion};
+use tests::host::released;
 use tests::wait::{until, until_true};
 use tests::{BootstrappedFleet, Cli, CoordinatorHost, S3, text};
 
@@ -61,9 +61,9 @@ impl BucketFleet {
     }
 
     /// Starts a fleet whose only coordinator is initialized and run by a released binary.
-    async fn of_release(release: &ReleasedVersion) -> Self {
+    async fn of_release(program: &Path) -> Self {
         let (mut fleet, settings) = Self::prepare(1, "").await;
-        let old = Cli::without_user().with_program(&release.program);
+        let old = Cli::without_user().with_program(program);
         let directory = text(fleet.hosts[0].directory()).to_owned();
         let init = format!(
             "fleet init --name home --listen {} --dir {directory} --recovery-key {} --settings {}",
@@ -77,13 +77,9 @@ impl BucketFleet {
         fleet.hosts[0].start_with_command(old.command(&words(&run)));
         fleet.wait_until_serving().await;
         until_true("the fleet has the release's feature level", async || {
-            fleet.json(0, &["status"]).await["level"] == release.level.get()
+            fleet.json(0, &["status"]).await["level"] == Level::RUNNING.get()
         })
         .await;
-        // Later releases start in the bucket.
-        if release.level <= LEVEL_0_2_0 {
-            fleet.json(0, &["fleet", "bundles", "--to", "bucket"]).await;
-        }
         until_true("the fleet uses the bucket", async || {
             is_settled(&fleet.json(0, &["fleet", "bundles", "status"]).await, "bucket")
         })
@@ -563,15 +559,15 @@ async fn damaged_catalog_is_repaired_by_a_scrub_or_replaced_by_a_snapshot() {
     assert!(admin.json(&["user", "list"]).await.to_string().contains("later"));
 }
 
+/// The buckets of release 0.2.0 have no fleet record.
 #[tests::second_tier]
-async fn fleet_of_a_release_is_recovered_once_confirmed_off() {
-    let releases = released::all("fleet_of_a_release_is_recovered_once_confirmed_off");
-    let Some(release) = releases.iter().find(|it| it.level == LEVEL_0_2_0) else { return };
-    let mut it = BucketFleet::of_release(release).await;
+async fn bucket_without_fleet_record_is_recovered_once_confirmed_off() {
+    let mut it = BucketFleet::start(1).await;
     let (admin, file) = (it.admin.clone(), it.fleet.directory().join("fleet.snapshot"));
-    admin.with_program(&release.program).json(&["snapshot", "save", text(&file)]).await;
+    admin.json(&["snapshot", "save", text(&file)]).await;
     let newest = it.back_up("after the snapshot").await;
     it.lose_coordinators();
+    std::fs::remove_dir_all(it.bucket.join("catalog/fleet")).unwrap();
 
     let snapshot = format!("--snapshot {}", text(&file));
     it.assert_refused(&admin, OFF, Code::NothingMatches, &["--snapshot FILE"]).await;
@@ -592,15 +588,13 @@ async fn fleet_of_a_release_is_recovered_once_confirmed_off() {
 #[tests::second_tier]
 async fn fleet_of_a_release_is_recovered_from_its_bucket() {
     let test = "fleet_of_a_release_is_recovered_from_its_bucket";
-    // Level 9 is the first with a fleet record, and the only one without an audit log in the bucket.
-    for release in released::for_mixed_fleets_from(test, Level::new(9)) {
-        let mut it = BucketFleet::of_release(release).await;
-        it.lose_coordinators();
-        let _ = it.recover(OFF).await.success();
-        assert_eq!(it.restore(&it.admin, "harbour@1", &it.shares()).await, "first");
-        let next = it.back_up("reconnected").await;
-        assert_eq!(it.restore(&it.admin, &next, &it.shares()).await, "reconnected");
-    }
+    let Some(release) = released::previous(test) else { return };
+    let mut it = BucketFleet::of_release(release).await;
+    it.lose_coordinators();
+    let _ = it.recover(OFF).await.success();
+    assert_eq!(it.restore(&it.admin, "harbour@1", &it.shares()).await, "first");
+    let next = it.back_up("reconnected").await;
+    assert_eq!(it.restore(&it.admin, &next, &it.shares()).await, "reconnected");
 }
 
 #[tests::second_tier]
