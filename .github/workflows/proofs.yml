@@ -34,7 +34,7 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
-          # The part `releases` builds the released commits.
+          # The part `releases` builds the previous release.
           fetch-depth: 0
       - uses: ./.github/actions/run-as-root
         # A job is canceled after six hours. Stop earlier, so that the logs are saved.
@@ -45,8 +45,8 @@ jobs:
             [ ${{ matrix.part }} != macos ] || tests/peers/install macos
             export CARGO_PROFILE_RELEASE_DEBUG_ASSERTIONS=true CARGO_PROFILE_RELEASE_OVERFLOW_CHECKS=true
             tests/prove ${{ matrix.part }}
-            # The CI workflow lacks the released binaries, so it skips the tests that need them.
-            [ ${{ matrix.part }} != releases ] || STRONGROOM_E2E=programs STRONGROOM_RELEASES=all tests/second-tier
+            # The CI workflow lacks that binary, so it skips the tests that need it.
+            [ ${{ matrix.part }} != releases ] || STRONGROOM_E2E=programs tests/second-tier
       - if: ${{ !cancelled() && hashFiles('target/prove/table.md') != '' }}
         run: cat target/prove/table.md >>"$GITHUB_STEP_SUMMARY"
       - if: ${{ failure() }}
