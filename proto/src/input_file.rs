@@ -6,7 +6,7 @@ use std::fs::File;
 use std::io::{self, ErrorKind, Read, Seek};
 use std::path::Path;
 
-use proto_types::Code;
+use proto_types::{Code, file_text};
 use zeroize::Zeroizing;
 
 const KIB: usize = 1 << 10;
@@ -48,12 +48,9 @@ impl InputLimit {
         self.read_file(open_at_start(path.as_ref())?)
     }
 
-    /// Like [`Self::read`], but also fails if the file is not valid UTF-8.
+    /// Like [`Self::read`], followed by [`decode`].
     pub fn read_text(self, path: impl AsRef<Path>) -> io::Result<Zeroizing<String>> {
-        match std::str::from_utf8(&self.read(path)?) {
-            Ok(text) => Ok(text.to_owned().into()),
-            Err(_) => Err(io::Error::new(ErrorKind::InvalidData, "it is not valid UTF-8")),
-        }
+        decode(&self.read(path)?)
     }
 
     /// Like [`Self::read`], for an open file such as standard input.
@@ -90,6 +87,12 @@ impl InputLimit {
         let message = format!("it is larger than {size}, the limit for {}", self.kind);
         io::Error::new(ErrorKind::FileTooLarge, message)
     }
+}
+
+/// Decodes the content of a file with [`file_text`]. Fails with `InvalidData` if it is not text.
+pub fn decode(bytes: &[u8]) -> io::Result<Zeroizing<String>> {
+    let invalid = || io::Error::new(ErrorKind::InvalidData, "it is not text; save it as UTF-8");
+    file_text(bytes).map(Zeroizing::new).ok_or_else(invalid)
 }
 
 /// Whether an error comes from an [`InputLimit`], and not from the operating system.
@@ -131,6 +134,18 @@ mod tests {
     use std::os::fd::OwnedFd;
 
     use super::*;
+
+    #[test]
+    fn text_is_decoded_and_never_repaired() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let read = |bytes: &[u8]| {
+            std::fs::write(&file, bytes).unwrap();
+            InputLimit::CONFIG.read_text(&file).map(|text| text.to_string()).map_err(|it| it.kind())
+        };
+        assert_eq!(read(b"\xef\xbb\xbfa\r\n"), Ok("a\r\n".to_owned()));
+        assert_eq!(read(b"\xff\xfea\0"), Ok("a".to_owned()));
+        assert_eq!(read(b"caf\xe9"), Err(ErrorKind::InvalidData));
+    }
 
     #[test]
     fn input_is_accepted_up_to_exactly_the_limit() {

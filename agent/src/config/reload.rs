@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use proto::env::Env;
-use proto::input_file::{InputLimit, open_regular};
+use proto::input_file::{InputLimit, decode, open_regular};
 use proto::v1;
 use tokio::sync::{Notify, watch};
 use zeroize::Zeroizing;
@@ -27,7 +27,7 @@ const REQUESTED_SETTLE_MILLIS: u64 = 200;
 const PENDING_CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The file's content, or the reason why it is unreadable.
-type FileContent = Result<Zeroizing<Vec<u8>>, String>;
+type FileContent = Result<Zeroizing<String>, String>;
 
 /// The config file of a running agent.
 pub struct ConfigFile {
@@ -56,7 +56,7 @@ impl ConfigFile {
             .map_err(|source| ConfigError::Read { path: self.path.clone(), source })?;
         // A pipe can be read only once.
         if self.path.is_file() {
-            self.handled.send_replace(Some(Ok(text.as_bytes().to_vec().into())));
+            self.handled.send_replace(Some(Ok(text.clone())));
         }
         Config::parse(&self.path, &text)
     }
@@ -89,16 +89,14 @@ impl ConfigFile {
         let path = self.path.clone();
         let read = move || {
             let read = open_regular(&path).and_then(|file| InputLimit::CONFIG.read_file(file));
-            read.map_err(|source| ConfigError::Read { path, source }.to_string())
+            read.and_then(|bytes| decode(&bytes))
+                .map_err(|source| ConfigError::Read { path, source }.to_string())
         };
         env.blocking("read the config", read).await.map_err(|error| error.to_string())?
     }
 
     fn parse(&self, content: &FileContent) -> Result<Config, String> {
-        let text = std::str::from_utf8(content.as_ref()?).map_err(|_| {
-            format!("{} is not valid UTF-8", backup::text::escape::path(&self.path))
-        })?;
-        Config::parse(&self.path, text).map_err(|error| error.to_string())
+        Config::parse(&self.path, content.as_ref()?).map_err(|error| error.to_string())
     }
 }
 

@@ -81,7 +81,7 @@ impl FindArgs {
             }
             Some(text) => text.to_owned().into(),
         };
-        match text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']) {
+        match text.trim_end_matches(['\r', '\n']) {
             text if text.trim().is_empty() => Err(Error::usage("the text of --content is empty")),
             text if self.include_secrets => Ok(Some(ContentQuery::secret(text))),
             text => Ok(Some(ContentQuery::public(text))),

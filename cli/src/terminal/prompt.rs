@@ -111,12 +111,12 @@ pub(crate) fn secret_text(prompt: &str) -> Result<Zeroizing<String>> {
     if is_interactive() {
         return hidden(prompt);
     }
-    let mut text = Zeroizing::new(String::with_capacity(BYTES_MAX));
-    std::io::stdin().take(BYTES_MAX as u64).read_to_string(&mut text).map_err(unreadable)?;
-    if text.len() == BYTES_MAX {
+    let mut bytes = Zeroizing::new(Vec::with_capacity(BYTES_MAX));
+    std::io::stdin().take(BYTES_MAX as u64).read_to_end(&mut bytes).map_err(unreadable)?;
+    if bytes.len() == BYTES_MAX {
         return Err(Error::usage("expected less than 64 KiB on standard input"));
     }
-    Ok(text)
+    proto::input_file::decode(&bytes).map_err(unreadable)
 }
 
 /// Returns the passphrase from the environment, if it is set there.

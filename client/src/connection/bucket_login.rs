@@ -92,8 +92,9 @@ fn locate(variables: &Variables, variable: &str, default: &str) -> Option<PathBu
 /// Reads a config file. A missing one is empty.
 fn read(path: Option<PathBuf>) -> Result<String> {
     let Some(path) = path.filter(|path| path.is_file()) else { return Ok(String::new()) };
-    let bytes = InputLimit::CONFIG.read(&path).map_err(|error| Error::io("read", &path, &error))?;
-    Ok(String::from_utf8_lossy(&bytes).into_owned())
+    let text =
+        InputLimit::CONFIG.read_text(&path).map_err(|error| Error::io("read", &path, &error))?;
+    Ok(text.to_string())
 }
 
 /// Returns the command that created the login. Application default credentials take precedence.

@@ -13,8 +13,6 @@ use age::{EncryptError, Encryptor, plugin, ssh};
 use backup::text::escape;
 use bundle::MAX_KEY_FILE_BYTES;
 use proto::input_file::InputLimit;
-use proto_types::file_text;
-use zeroize::Zeroizing;
 
 use super::age_file::{AgeCallbacks, key_lines, one_line};
 use super::identities::Identities;
@@ -53,9 +51,8 @@ impl Holder {
             }));
         }
         let name = escape::path(path);
-        let read = RECIPIENTS_LIMIT.read(path);
-        let bytes = read.map_err(|error| Error::io("read the recipients in", path, &error))?;
-        let text = Zeroizing::new(file_text(&bytes).unwrap_or_default());
+        let read = RECIPIENTS_LIMIT.read_text(path);
+        let text = read.map_err(|error| Error::io("read the recipients in", path, &error))?;
         let recipients = key_lines(&text).map(|(number, line)| {
             parse_recipient(line, user)
                 .map_err(|cause| invalid_recipient(format!("line {number} of {name} {cause}")))

@@ -9,7 +9,7 @@ use coordinator_core::{BundleLocation, State};
 use proto::ApiError;
 use proto::input_file::InputLimit;
 use proto::schedule::Schedule;
-use proto_types::{Code, file_text};
+use proto_types::Code;
 use serde::Deserialize;
 use storage_bucket::{Bucket, BucketSettings, BucketSettingsError};
 
@@ -44,17 +44,17 @@ impl BucketConfig {
     /// Builds the bucket settings from the current contents of the files.
     pub fn settings(&self) -> Result<BucketSettings, ApiError> {
         let refused = |text: String| ApiError::new(Code::InvalidConfig, text);
-        let read = |limit: InputLimit, path: &Path| {
-            limit
-                .read(path)
-                .map_err(|error| refused(format!("cannot read {}: {error}", path.display())))
+        let unreadable = |path: &Path, error: std::io::Error| {
+            refused(format!("cannot read {}: {error}", path.display()))
         };
-        let ca_pem = self.ca.as_deref().map(|path| read(InputLimit::PEM, path)).transpose()?;
+        let read_ca =
+            |path: &Path| InputLimit::PEM.read(path).map_err(|error| unreadable(path, error));
+        let ca_pem = self.ca.as_deref().map(read_ca).transpose()?;
         let options: BTreeMap<String, String> = match &self.credentials {
             Some(path) => {
-                let text = read(InputLimit::CREDENTIAL, path)?;
-                let text = file_text(&text)
-                    .ok_or_else(|| refused(format!("{} is not a text file", path.display())))?;
+                let text = InputLimit::CREDENTIAL
+                    .read_text(path)
+                    .map_err(|error| unreadable(path, error))?;
                 BucketSettings::read_options(&text)
                     .map_err(|error| refused(format!("{}: {error}", path.display())))?
             }

@@ -71,7 +71,7 @@ fn policy_files_accept_equivalent_formats() {
          "clusters": {"env": ["prod"], "tier": ["silver", "gold"], "zone": {"not": ["lab"]}}},
         {"name": "everywhere", "clusters": {}, "keep": {"last": 10, "daily": 14, "monthly": 12, "yearly": 0}}]}"#;
     for text in [
-        format!("\u{feff}{}", FLEET.replace('\n', "\r\n")),
+        FLEET.replace('\n', "\r\n"),
         format!("---\n{}", FLEET.replace("# What", "# Gr\u{fc}\u{df}e \u{1f511}").trim_end()),
         FLEET.replace("36h", "P1DT12H"),
         FLEET.replace("36h", "36h0m0s"),

@@ -25,7 +25,6 @@ pub(super) enum YamlValue {
 }
 
 pub(super) fn parse(text: &str) -> Result<YamlNode, PolicyFileProblem> {
-    let text = text.trim_start_matches('\u{feff}');
     // `!not prod` must not be read as `prod`.
     let options = serde_saphyr::options! { reject_unsupported_tags: true };
     let parsed: Spanned<RawYamlValue> = serde_saphyr::from_str_with_options(text, options)

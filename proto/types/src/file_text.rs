@@ -1,24 +1,13 @@
 //! Decodes text files in the encodings that common editors and shells produce.
 
+use encoding_rs::{Encoding, UTF_8};
+
 /// Decodes UTF-8 with or without a byte order mark, or UTF-16 with one. Returns `None` if the bytes
 /// are not valid text.
 pub fn file_text(bytes: &[u8]) -> Option<String> {
-    match bytes {
-        [0xef, 0xbb, 0xbf, text @ ..] => std::str::from_utf8(text).ok().map(str::to_owned),
-        [0xff, 0xfe, text @ ..] => utf16(text, u16::from_le_bytes),
-        [0xfe, 0xff, text @ ..] => utf16(text, u16::from_be_bytes),
-        _ => std::str::from_utf8(bytes).ok().map(str::to_owned),
-    }
-}
-
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Option<String> {
-    let (units, rest) = bytes.as_chunks::<2>();
-    // Reserve the full capacity up front, so that no reallocation leaves a copy of a key in memory.
-    let mut text = String::with_capacity(3 * units.len());
-    for c in char::decode_utf16(units.iter().copied().map(unit)) {
-        text.push(c.ok()?);
-    }
-    rest.is_empty().then_some(text)
+    let (encoding, mark) = Encoding::for_bom(bytes).unwrap_or((UTF_8, 0));
+    // This allocates once, so no reallocation leaves a copy of a key in memory.
+    encoding.decode_without_bom_handling_and_without_replacement(&bytes[mark..]).map(String::from)
 }
 
 #[cfg(test)]

@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use backup::source::{SettingsFingerprint, SourceTable};
 use backup::text::escape;
 use proto::input_file::InputLimit;
-use proto_types::file_text;
 use serde::Deserialize;
 use zeroize::Zeroizing;
 
@@ -48,11 +47,9 @@ pub struct TlsFiles {
 }
 
 fn read(limit: InputLimit, path: &Path) -> Result<Zeroizing<String>, ServerError> {
-    let problem = |what: &dyn std::fmt::Display| {
-        ServerError::Config(format!("cannot read {}: {what}", escape::path(path)))
-    };
-    let bytes = limit.read(path).map_err(|error| problem(&error))?;
-    file_text(&bytes).map(Zeroizing::new).ok_or_else(|| problem(&"not a text file"))
+    limit.read_text(path).map_err(|error| {
+        ServerError::Config(format!("cannot read {}: {error}", escape::path(path)))
+    })
 }
 
 impl TlsFiles {

@@ -171,9 +171,7 @@ pub fn read_secret(path: &Path) -> Result<StoreSecret, FileError> {
 /// Reads an API key, either as `NAME:SECRET` or as the JSON that NeuVector returns when it creates
 /// a key.
 pub fn read_api_key(path: &Path) -> Result<ApiKey, FileError> {
-    let text = Zeroizing::new(
-        proto_types::file_text(&read(InputLimit::CREDENTIAL, path)?).unwrap_or_default(),
-    );
+    let text = InputLimit::CREDENTIAL.read_text(path).map_err(unreadable(path))?;
     let made = serde_json::from_str::<serde_json::Value>(&text).unwrap_or_default();
     let made = ["apikey_name", "apikey_secret"].map(|part| made["apikey"][part].as_str());
     let key = match made {
@@ -188,9 +186,7 @@ pub fn read_api_key(path: &Path) -> Result<ApiKey, FileError> {
 
 /// Reads a password from a file that has exactly one line.
 pub fn read_password(path: &Path) -> Result<Zeroizing<String>, FileError> {
-    let text = Zeroizing::new(
-        proto_types::file_text(&read(InputLimit::CREDENTIAL, path)?).unwrap_or_default(),
-    );
+    let text = InputLimit::CREDENTIAL.read_text(path).map_err(unreadable(path))?;
     let line = text.trim_end_matches(['\r', '\n']);
     match line.is_empty() || line.contains('\n') {
         true => Err(FileError::NoCredential { path: path.to_owned(), what: "a password" }),

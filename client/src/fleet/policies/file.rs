@@ -1,11 +1,12 @@
 //! Loads a policy file from disk, or the built-in default.
 
+use std::io::ErrorKind;
 use std::path::Path;
 
 use backup::text::escape;
 use coordinator_policy::{DEFAULT, LIMIT, PolicyFile, RetentionRule, RetentionRuleSet};
 use proto::{input_file, v1};
-use proto_types::{Code, file_text};
+use proto_types::Code;
 
 use crate::{Error, Observer, Result};
 
@@ -47,11 +48,13 @@ pub(super) fn warn(file: &PolicyFile, observer: &dyn Observer) {
 }
 
 fn text(path: &Path) -> Result<String> {
-    let refused =
-        |reason| Error::new(Code::InvalidConfig, format!("{} {reason}", escape::path(path)));
-    let bytes = LIMIT.read(path).map_err(|error| match input_file::is_too_large(&error) {
-        true => refused(format!("cannot be read: {error}")),
-        false => Error::io("read", path, &error),
-    })?;
-    file_text(&bytes).ok_or_else(|| refused("is not a text file: save it as UTF-8".to_owned()))
+    LIMIT.read_text(path).map(|text| text.to_string()).map_err(|error| {
+        match input_file::is_too_large(&error) || error.kind() == ErrorKind::InvalidData {
+            true => Error::new(
+                Code::InvalidConfig,
+                format!("{} cannot be read: {error}", escape::path(path)),
+            ),
+            false => Error::io("read", path, &error),
+        }
+    })
 }

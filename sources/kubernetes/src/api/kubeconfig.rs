@@ -5,8 +5,6 @@ use std::path::{Path, PathBuf};
 use ::kube::config::{ExecInteractiveMode, Kubeconfig, KubeconfigError};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use proto::input_file::{self, InputLimit};
-use proto_types::file_text;
-use zeroize::Zeroizing;
 
 use super::{ApiFailure, error_messages};
 use crate::KubeConnection;
@@ -129,15 +127,12 @@ pub(crate) fn read(files: &[PathBuf]) -> Result<(Kubeconfig, String), ApiFailure
 /// Reads one kubeconfig with a size limit, which `kube` does not enforce.
 fn read_one(path: &Path) -> Result<Kubeconfig, KubeconfigError> {
     let unreadable = |error| KubeconfigError::ReadConfig(error, path.to_owned());
-    let bytes = InputLimit::KUBECONFIG.read(path).map_err(unreadable)?;
+    let text = InputLimit::KUBECONFIG.read_text(path).map_err(unreadable)?;
     if path.is_file() {
         // Only the reader in `kube` resolves relative paths in the file.
         return Kubeconfig::read_from(path);
     }
-    let text = file_text(&bytes).map(Zeroizing::new);
-    Kubeconfig::from_yaml(
-        &text.ok_or_else(|| unreadable(std::io::Error::other("not a text file")))?,
-    )
+    Kubeconfig::from_yaml(&text)
 }
 
 /// Loads a PEM file that a kubeconfig names into its `-data` field, so that the library does not read it without

@@ -13,7 +13,6 @@ use crate::commands::cluster::enroll_file;
 pub(super) fn read(path: &Path) -> Result<Vec<String>> {
     let text = InputLimit::CLUSTER_LIST.read_text(path);
     let text = text.map_err(|error| Error::io("read", path, &error))?;
-    let text = text.trim_start_matches('\u{feff}');
     let invalid = |cause: String| {
         Error::new(Code::InvalidConfig, format!("{}: {cause}", escape::path(path))).with_remedy(
             "write one cluster name per line, using lowercase letters, digits and hyphens",
@@ -22,7 +21,7 @@ pub(super) fn read(path: &Path) -> Result<Vec<String>> {
     let lines = text.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
     let mut names = Vec::new();
     if lines.clone().any(|line| line.contains(':')) {
-        names.extend(enroll_file::parse(path, text)?.into_iter().map(|entry| entry.name));
+        names.extend(enroll_file::parse(path, &text)?.into_iter().map(|entry| entry.name));
     } else {
         for (number, name) in (1..).zip(lines).filter(|(_, line)| !line.is_empty()) {
             // Omit the line, because a file passed by mistake may contain secrets.

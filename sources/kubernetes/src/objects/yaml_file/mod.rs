@@ -27,7 +27,7 @@ impl YamlFileError {
 pub(crate) fn read(path: &Path) -> Result<String, YamlFileError> {
     let text =
         InputLimit::CONFIG.read_text(path).map_err(|error| YamlFileError(error.to_string()))?;
-    Ok(text.trim_start_matches('\u{feff}').to_owned())
+    Ok(text.to_string())
 }
 
 /// Parses one document. As in Kubernetes, `0644` is an octal number.
