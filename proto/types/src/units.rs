@@ -98,20 +98,7 @@ impl ByteCount {
 
 impl fmt::Display for ByteCount {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        const UNITS: [&str; 5] = ["KiB", "MiB", "GiB", "TiB", "PiB"];
-        if self.0 < 1024 {
-            return write!(f, "{} B", self.0);
-        }
-        // Use integer arithmetic in tenths, rounding to the nearest. Choose the unit so that the
-        // value is below 1024.
-        let mut unit = 0;
-        let mut scale: u128 = 1024;
-        while u128::from(self.0) * 10 / scale >= 10_240 && unit + 1 < UNITS.len() {
-            unit += 1;
-            scale *= 1024;
-        }
-        let tenths = (u128::from(self.0) * 10 + scale / 2) / scale;
-        write!(f, "{}.{} {}", tenths / 10, tenths % 10, UNITS[unit])
+        write!(f, "{}", bytesize::ByteSize(self.0).display().iec())
     }
 }
 
@@ -153,7 +140,7 @@ mod tests {
             (1536, "1.5 KiB"),
             (5 << 20, "5.0 MiB"),
             (3 << 30, "3.0 GiB"),
-            (u64::MAX, "16384.0 PiB"),
+            (u64::MAX, "16.0 EiB"),
         ] {
             assert_eq!(ByteCount::new(bytes).to_string(), text);
         }
