@@ -139,6 +139,7 @@ impl StateDir {
             return Err(HomeError::KeyMissing { path: directory.join(KEK_FILE) });
         }
         let lock = take_lock(directory)?;
+        remove_temporary_files(directory);
         let signing = match load_key(&signing_path, SigningKey::from_text) {
             Ok(key) => ActiveSigningKey { key: Arc::new(key), is_new: false },
             // Replace only a missing key. A damaged one may be recoverable, so a user must inspect
@@ -264,11 +265,8 @@ impl StateDir {
         successor: &RecoveryPublic,
     ) -> Result<(), HomeError> {
         let path = self.directory.join(RECOVERY_FILE);
-        let partial = self.directory.join("recovery-successor.partial");
-        let _ = std::fs::remove_file(&partial);
         let text = format!("# follows {}\n{}", configured.fingerprint(), successor.to_text());
-        write_new(&partial, text.as_bytes())?;
-        move_durably(&partial, &path)?;
+        replace(&path, text.as_bytes())?;
         self.mirror.save_blocking()
     }
     /// Returns the ID of this installation, which keeps its epoch across restarts.
@@ -351,6 +349,15 @@ pub fn signing_public(directory: &Path) -> Result<SigningPublicKey, HomeError> {
         result => result,
     }
     .map(|key| key.public())
+}
+
+/// Removes the unfinished files that a crash left.
+fn remove_temporary_files(directory: &Path) {
+    for entry in directory.read_dir().into_iter().flatten().flatten() {
+        if entry.file_name().to_string_lossy().ends_with(proto::atomic_file::TEMPORARY_SUFFIX) {
+            let _ = std::fs::remove_file(entry.path());
+        }
+    }
 }
 
 fn take_lock(directory: &Path) -> Result<StateDirLock, HomeError> {

@@ -47,6 +47,18 @@ fn keys_may_come_through_a_pipe() {
 }
 
 #[test]
+fn opening_removes_only_the_temporary_files_of_a_crash() {
+    let temp = tempfile::tempdir().unwrap();
+    init(temp.path(), &SystemRandom).unwrap();
+    let (_, left) =
+        proto::atomic_file::begin(&temp.path().join("kek.next")).unwrap().keep().unwrap();
+    let export = temp.path().join("backup.srx.partial");
+    std::fs::write(&export, "").unwrap();
+    StateDir::open(temp.path(), &SystemRandom).unwrap();
+    assert!(!left.exists() && export.exists());
+}
+
+#[test]
 fn keys_are_read_in_other_text_encodings() {
     let temp = tempfile::tempdir().unwrap();
     let report = init(temp.path(), &SystemRandom).unwrap();

@@ -4,25 +4,19 @@
 //! certificate for a new key. It writes both files so that a crash at any point leaves a matching
 //! pair, and then uses the new certificate.
 //!
-//! ```text
-//! KEY.next            the new key, written before the request is sent
-//! CERTIFICATE.next    its certificate, before it replaces the old one
-//! ```
-//!
+//! The new key is written to `KEY.next` before the request is sent.
 //! The certificate is replaced first. If it does not match the key, it matches `KEY.next`.
 
 use std::future::Future;
 use std::io::ErrorKind;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use proto_types::Code;
 use zeroize::Zeroizing;
 
-use crate::atomic_file::{
-    rename, renewal_io_error, staged_path, sync_parent, write_atomically, write_staged,
-};
+use crate::atomic_file::{self, write_atomically};
 use crate::authority::{PrivateKey, certificate_pem};
 use crate::ca_rotation::{CaHistory, resolve_trusted_roots};
 use crate::env::Env;
@@ -226,7 +220,7 @@ where
 
 impl TlsFiles {
     fn key_next(&self) -> PathBuf {
-        staged_path(&self.key)
+        self.key.with_added_extension("next")
     }
 
     /// Returns the key for the next certificate: the one left by an interrupted attempt, or a new
@@ -251,15 +245,19 @@ impl TlsFiles {
 
     /// Durably stores `key` as the key for the next certificate.
     pub fn write_next_key(&self, key: &PrivateKey) -> Result<(), ApiError> {
-        let path = write_staged(&self.key, key.to_pem().as_bytes())?;
-        sync_parent(&path)
+        let path = self.key_next();
+        let write = || {
+            let file = atomic_file::begin(&path)?;
+            atomic_file::copy_owner(&self.key, file.as_file())?;
+            atomic_file::finish(file, &path, key.to_pem().as_bytes())
+        };
+        write().map_err(|error| renewal_io_error(&path, &error))
     }
 
     /// Durably replaces the certificate with `chain` and the key with [`TlsFiles::next_key`]. On
     /// failure, either the old or the new pair is intact.
     pub fn replace(&self, chain: &str) -> Result<(), ApiError> {
-        let next = write_staged(&self.certificate, chain.as_bytes())?;
-        rename(&next, &self.certificate)?;
+        write_atomically(&self.certificate, chain.as_bytes())?;
         self.adopt_next_key()
     }
 
@@ -271,13 +269,22 @@ impl TlsFiles {
 
     /// Completes a [`TlsFiles::replace`] that was interrupted after replacing the certificate.
     pub fn adopt_next_key(&self) -> Result<(), ApiError> {
-        rename(&self.key_next(), &self.key)
+        std::fs::rename(self.key_next(), &self.key)
+            .and_then(|()| atomic_file::sync_parent(&self.key))
+            .map_err(|error| renewal_io_error(&self.key, &error))
     }
 
     /// Returns the PEM key left by an interrupted renewal.
     pub fn staged_key(&self) -> Option<Zeroizing<Vec<u8>>> {
         std::fs::read(self.key_next()).ok().map(Zeroizing::new)
     }
+}
+
+fn renewal_io_error(path: &Path, error: &std::io::Error) -> ApiError {
+    ApiError::new(
+        Code::LocalIo,
+        format!("cannot renew the certificate: {}: {error}", path.display()),
+    )
 }
 
 #[cfg(test)]

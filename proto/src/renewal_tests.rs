@@ -1,7 +1,7 @@
 //! Tests for certificate renewal and crash-safe replacement of the TLS files.
 
 use std::cell::RefCell;
-use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::Path;
 
 use proto_types::env::{Clock, SystemClock, SystemRandom};
@@ -144,19 +144,18 @@ async fn what_fails_validation_does_not_replace_the_certificate() {
 
 #[tokio::test]
 async fn a_renewal_interrupted_anywhere_leaves_a_matching_pair() {
-    for cut in 0..4 {
+    for cut in 0..3 {
         let place = RenewalFixture::new();
         let before = place.files.load().unwrap().certificate();
         let key = place.files.next_key().unwrap();
         let chain = place.sign(&key.request().unwrap(), 1);
         match cut {
             0 => {}
-            1 => std::fs::write(staged_path(&place.files.certificate), &chain[..99]).unwrap(),
-            2 => std::fs::write(&place.files.certificate, &chain).unwrap(),
+            1 => std::fs::write(&place.files.certificate, &chain).unwrap(),
             _ => place.files.replace(&chain).unwrap(),
         }
         let after = place.files.load().unwrap().certificate();
-        assert_eq!(after != before, cut >= 2, "{cut}");
+        assert_eq!(after != before, cut >= 1, "{cut}");
         // The next renewal succeeds from that state.
         let tls = place.files.load().unwrap();
         let ask = |request: Vec<u8>| std::future::ready(Ok(place.sign(&request, 1)));
@@ -193,17 +192,6 @@ async fn what_is_renewed_keeps_its_file_owner() {
         assert_eq!(owner(path), expected, "{}", path.display());
         assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
     }
-}
-
-#[test]
-fn a_renewal_does_not_follow_symlinks() {
-    let place = RenewalFixture::new();
-    let other = place.directory.path().join("other");
-    std::fs::write(&other, "not ours").unwrap();
-    symlink(&other, staged_path(&place.files.ca)).unwrap();
-    place.files.replace_ca(&place.files.load().unwrap().trusted()).unwrap();
-    assert_eq!(std::fs::read(&other).unwrap(), b"not ours");
-    assert!(!place.files.ca.is_symlink());
 }
 
 #[tokio::test]

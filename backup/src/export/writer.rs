@@ -6,6 +6,7 @@ use std::io::{BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use proto::atomic_file::{self, TempPath};
 use proto::env::Env;
 use proto_types::{BundleId, BundleKind, LogTime};
 use sha2::{Digest, Sha256};
@@ -15,7 +16,6 @@ use super::{
     DESCRIPTION_NAME, ExportDescription, ExportError, ExportKind, FORMAT, SUMS_NAME, VERSION,
     bundle_name, reader,
 };
-use crate::files::durable;
 use crate::progress::{Phase, Progress, ProgressEvent};
 use crate::store::{BackupInfo, ChannelReader, ReadAhead, SharedStore};
 
@@ -96,7 +96,7 @@ type BundleSource<'a> = &'a mut dyn Read;
 /// Writes an export file. If dropped before it is finished, it removes the partial file.
 pub(crate) struct ExportWriter {
     out: PathBuf,
-    partial: PathBuf,
+    partial: TempPath,
     tar: Option<tar::Builder<BufWriter<File>>>,
     sums: String,
     written: LogTime,
@@ -112,20 +112,10 @@ impl ExportWriter {
         if std::fs::symlink_metadata(out).is_ok() {
             return Err(ExportError::Exists { path: out.to_owned() });
         }
-        let mut partial = out.to_owned().into_os_string();
-        partial.push(".partial");
-        let partial = PathBuf::from(partial);
-        // Remove any partial file left by an export that was killed.
-        if let Err(source) = std::fs::remove_file(&partial)
-            && source.kind() != std::io::ErrorKind::NotFound
-        {
-            return Err(ExportError::Io { what: "remove", path: partial, source });
-        }
-        let file = crate::files::create_private(&partial).map_err(|error| match error {
-            crate::files::HomeError::Io { what, path, source } => {
-                ExportError::Io { what, path, source }
-            }
-            _ => ExportError::Exists { path: partial.clone() },
+        let (file, partial) = atomic_file::begin_large(out).map_err(|source| ExportError::Io {
+            what: "create",
+            path: out.to_owned(),
+            source,
         })?;
         let mut writer = Self {
             out: out.to_owned(),
@@ -172,12 +162,11 @@ impl ExportWriter {
         tar.into_inner()
             .and_then(|mut buffer| buffer.flush().map(|()| buffer))
             .and_then(|buffer| buffer.into_inner().map_err(Into::into))
-            .and_then(|file| durable::sync(&file))
+            .and_then(|file| atomic_file::sync(&file))
             .map_err(self.io("write"))?;
         let contents = reader::ExportIndex::read(&self.partial)?;
         contents.verify()?;
-        std::fs::rename(&self.partial, &self.out).map_err(self.io("rename"))?;
-        durable::sync_parent(&self.out).map_err(self.io("sync"))?;
+        atomic_file::publish(&self.partial, &self.out).map_err(self.io("rename"))?;
         let (path, bundles) = (self.out.clone(), self.bundles);
         Ok(ExportReport { path, bytes: contents.file_bytes(), bundles })
     }
@@ -200,7 +189,7 @@ impl ExportWriter {
         appended.map_err(self.io("write"))?;
         if missing > 0 {
             return Err(ExportError::Damaged {
-                path: self.partial.clone(),
+                path: self.partial.to_path_buf(),
                 entry: name.to_owned(),
                 what: "is truncated",
             });
@@ -209,14 +198,7 @@ impl ExportWriter {
     }
 
     fn io(&self, what: &'static str) -> impl FnOnce(std::io::Error) -> ExportError + use<> {
-        let path = self.partial.clone();
+        let path = self.partial.to_path_buf();
         move |source| ExportError::Io { what, path, source }
-    }
-}
-
-impl Drop for ExportWriter {
-    fn drop(&mut self) {
-        // On success, the file has already been renamed.
-        let _ = std::fs::remove_file(&self.partial);
     }
 }

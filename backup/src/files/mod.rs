@@ -1,6 +1,5 @@
 //! Reads key files, and writes private files durably.
 
-pub mod durable;
 pub mod git_ignore;
 pub mod json_checksum;
 pub mod state_files;
@@ -11,6 +10,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use bundle::{Kek, KeyFileError, RecoveryPublic, RecoverySecret};
+use proto::atomic_file;
 use proto::input_file::{self, InputLimit};
 use proto_types::{Code, file_text};
 use zeroize::Zeroizing;
@@ -153,16 +153,12 @@ pub fn make_directory(path: &Path) -> Result<(), HomeError> {
 /// Writes and syncs a new file with owner-only access. Fails if it exists.
 pub fn write_new(path: &Path, bytes: &[u8]) -> Result<(), HomeError> {
     let mut file = create_private(path)?;
-    file.write_all(bytes).and_then(|()| durable::sync(&file)).map_err(io("write", path))
+    file.write_all(bytes).and_then(|()| atomic_file::sync(&file)).map_err(io("write", path))
 }
 
 /// Replaces a file atomically.
 pub fn replace(path: &Path, bytes: &[u8]) -> Result<(), HomeError> {
-    let partial = path.with_extension("partial");
-    // A crash may have left a partial file.
-    let _ = std::fs::remove_file(&partial);
-    write_new(&partial, bytes)?;
-    move_durably(&partial, path)
+    atomic_file::write(path, bytes).map_err(io("write", path))
 }
 
 /// Creates a new file with owner-only access. Fails if it exists.
@@ -178,16 +174,12 @@ pub fn create_private(path: &Path) -> Result<File, HomeError> {
 
 /// Renames a synced file and syncs its directory.
 pub fn move_durably(from: &Path, to: &Path) -> Result<(), HomeError> {
-    std::fs::rename(from, to).map_err(io("write", to))?;
-    match to.parent() {
-        Some(parent) => sync_directory(parent),
-        None => Ok(()),
-    }
+    std::fs::rename(from, to).and_then(|()| atomic_file::sync_parent(to)).map_err(io("write", to))
 }
 
 /// Flushes the entries of a directory to disk.
 pub fn sync_directory(path: &Path) -> Result<(), HomeError> {
-    File::open(path).and_then(|directory| durable::sync(&directory)).map_err(io("sync", path))
+    File::open(path).and_then(|directory| atomic_file::sync(&directory)).map_err(io("sync", path))
 }
 
 /// Returns a function that adds the failed operation and the path to an I/O error.

@@ -6,14 +6,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use proto_types::{BundleId, ClusterId, Code, FleetId, LogTime, Sequence, SigningPublicKey};
 use rustix::fs::FlockOperation;
 use serde::{Deserialize, Serialize};
 
-use crate::files::durable;
 use crate::files::{io_code, json_checksum};
 
 const VERSION: u32 = 1;
@@ -301,14 +299,9 @@ impl KnownHeads {
             let path = path.clone();
             move |source| HeadsError::Io { what, path, source }
         };
-        let beside = |ending: &str| {
-            let mut name = path.clone().into_os_string();
-            name.push(ending);
-            PathBuf::from(name)
-        };
         // Use a separate lock file, because a lock on the store itself would not survive the
         // rename.
-        let lock = File::create(beside(".lock")).map_err(io("lock"))?;
+        let lock = File::create(path.with_added_extension("lock")).map_err(io("lock"))?;
         rustix::fs::flock(&lock, FlockOperation::LockExclusive)
             .map_err(|error| io("lock")(error.into()))?;
         self.merge(Self::load(&path)?)?;
@@ -318,13 +311,7 @@ impl KnownHeads {
         let text = serde_json::to_vec_pretty(&PinStoreFile { version: VERSION, clusters })
             .map_err(|error| io("write")(error.into()))?;
         let text = json_checksum::append_checksum(text);
-        let partial = beside(&format!(".{}.partial", std::process::id()));
-        let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-        File::create(&partial)
-            .and_then(|mut file| file.write_all(&text).and_then(|()| durable::sync(&file)))
-            .and_then(|()| std::fs::rename(&partial, &path))
-            .and_then(|()| durable::sync(&File::open(directory.unwrap_or(Path::new(".")))?))
-            .map_err(io("write"))?;
+        proto::atomic_file::write(&path, &text).map_err(io("write"))?;
         self.verified.clear();
         self.changed = false;
         Ok(())

@@ -80,9 +80,8 @@ impl WriteLog {
 
     /// Syncs the IDs, and marks them as complete if every write has a known result.
     pub fn finish_created(&self) {
-        let is_synced = lock(&self.created)
-            .as_ref()
-            .is_some_and(|file| crate::files::durable::sync(file).is_ok());
+        let is_synced =
+            lock(&self.created).as_ref().is_some_and(|file| proto::atomic_file::sync(file).is_ok());
         if is_synced && !self.any(LoggedItem::is_unknown) {
             self.add_created(CreatedIds::END);
         }

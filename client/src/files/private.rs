@@ -5,9 +5,9 @@ use std::io::{ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use backup::files::durable;
 use backup::files::git_ignore;
 use backup::text::escape;
+use proto::atomic_file;
 use proto_types::Code;
 use zeroize::Zeroizing;
 
@@ -35,13 +35,13 @@ pub fn create(path: &Path, content: &[u8]) -> Result<()> {
             _ => Error::io("create", path, &error),
         },
     )?;
-    let written = file.write_all(content).and_then(|()| durable::sync(&file));
+    let written = file.write_all(content).and_then(|()| atomic_file::sync(&file));
     written.map_err(|error| {
         // A partial key is useless and would block a retry.
         let _ = std::fs::remove_file(path);
         Error::io("write", path, &error)
     })?;
-    durable::sync_parent(path).map_err(|error| Error::io("write", path, &error))
+    atomic_file::sync_parent(path).map_err(|error| Error::io("write", path, &error))
 }
 
 /// Creates several files with mode 0600. They are removed again if one cannot be written, or if the

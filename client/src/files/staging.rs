@@ -3,9 +3,9 @@
 
 use std::path::{Path, PathBuf};
 
-use backup::files::durable;
 use backup::files::git_ignore;
 use backup::text::escape;
+use proto::atomic_file;
 use proto::authority::PrivateKey;
 use proto_types::Code;
 
@@ -186,7 +186,7 @@ fn entries(directory: &Path) -> std::io::Result<Vec<std::ffi::OsString>> {
 }
 
 fn sync(directory: &Path) -> std::io::Result<()> {
-    durable::sync(&std::fs::File::open(directory)?)
+    atomic_file::sync(&std::fs::File::open(directory)?)
 }
 
 #[cfg(test)]

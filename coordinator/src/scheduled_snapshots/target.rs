@@ -1,12 +1,13 @@
 //! Writes scheduled snapshots to a directory or bucket. A snapshot counts as saved only after it is
 //! read back.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use proto::ApiError;
+use proto::atomic_file::{self, TempPath};
 use proto::v1::snapshot_part::Part;
 use proto_types::{Code, FleetId, LogTime};
 use storage::bucket::{Bucket, BucketError, READ_ONLY_ADVICE};
@@ -245,20 +246,11 @@ fn save_to_directory(
 ) -> Result<(u64, [u8; 32]), ApiError> {
     remove_leftovers(directory, fleet)?;
     let partial = directory.join(format!("{name}.{fleet}{PARTIAL}"));
-    let saved = write_file(&partial, begun).and_then(|found| {
-        let path = directory.join(name);
-        // Use a hard link, which unlike a rename never overwrites an existing file.
-        fs::hard_link(&partial, &path).map_err(io_error("name", &path))?;
-        fs::remove_file(&partial).map_err(io_error("remove", &partial))?;
-        let synced = File::open(directory).and_then(|directory| directory.sync_all());
-        synced.map_err(io_error("sync", directory))?;
-        Ok(found)
-    });
-    if saved.is_err() {
-        // Report the original error, not a cleanup failure.
-        let _ = fs::remove_file(&partial);
-    }
-    saved
+    let partial = TempPath::try_from_path(partial).map_err(io_error("write", directory))?;
+    let (found, path) = (write_file(&partial, begun)?, directory.join(name));
+    partial.persist_noclobber(&path).map_err(io::Error::from).map_err(io_error("name", &path))?;
+    atomic_file::sync_parent(&path).map_err(io_error("sync", directory))?;
+    Ok(found)
 }
 
 fn write_file(path: &Path, begun: SnapshotPartStream) -> Result<(u64, [u8; 32]), ApiError> {

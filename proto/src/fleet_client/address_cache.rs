@@ -28,10 +28,7 @@ pub fn read(path: &Path) -> Vec<String> {
 /// Replaces the file's contents atomically.
 pub(super) fn write(path: &Path, addresses: &[String]) -> io::Result<()> {
     let text: String = addresses.iter().map(|address| format!("{address}\n")).collect();
-    let mut partial = path.as_os_str().to_owned();
-    partial.push(".partial");
-    std::fs::write(&partial, text)?;
-    std::fs::rename(&partial, path)
+    crate::atomic_file::write(path, text.as_bytes())
 }
 
 #[cfg(test)]

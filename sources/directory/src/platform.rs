@@ -120,7 +120,7 @@ pub(crate) fn sync_tree(root: &OwnedFd) -> Result<()> {
         return rustix::fs::syncfs(root);
     }
     // On macOS, this commits the metadata and empties the drive's cache.
-    let synced = root.try_clone().and_then(|root| backup::files::durable::sync(&File::from(root)));
+    let synced = root.try_clone().and_then(|root| proto::atomic_file::sync(&File::from(root)));
     synced.map_err(|error| Errno::from_io_error(&error).unwrap_or(Errno::IO))
 }
 

@@ -524,12 +524,9 @@ impl LossCheck<'_> {
         let (path, imported) = (self.loss.path.clone(), self.loss.imported.clone());
         let bytes = serde_json::to_vec(&self.loss.ledger).unwrap_or_default();
         let write = move || {
-            let partial = path.with_extension("partial");
-            let _ = std::fs::remove_file(&partial);
-            let mut file =
-                backup::files::create_private(&partial).map_err(std::io::Error::other)?;
+            let mut file = proto::atomic_file::begin(&path)?;
             file.write_all(&bytes)?;
-            std::fs::rename(&partial, &path)?;
+            let file = file.persist(&path)?;
             imported.map_or(Ok(()), |old| file.sync_all().map(|()| _ = std::fs::remove_file(old)))
         };
         let written = self.env.blocking("save the loss ledger", write).await;

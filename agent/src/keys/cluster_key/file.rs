@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use backup::files::{HomeError, load_kek, move_durably, sync_directory, write_new};
+use backup::files::{HomeError, load_kek, move_durably, replace, sync_directory, write_new};
 use bundle::Kek;
 use proto::input_file::InputLimit;
 
@@ -85,11 +85,7 @@ impl KekStorage for FileKekStorage {
     }
 
     fn prepare(&self, kek: &Kek) -> Result<(), HomeError> {
-        let (path, partial) = (self.path(NEXT_FILE), self.path("kek.partial"));
-        // Remove any leftover from a crash between the next two steps.
-        let _ = std::fs::remove_file(&partial);
-        write_new(&partial, kek.to_text().as_bytes())?;
-        move_durably(&partial, &path)
+        replace(&self.path(NEXT_FILE), kek.to_text().as_bytes())
     }
 
     fn discard(&self) -> Result<(), HomeError> {

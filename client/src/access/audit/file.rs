@@ -11,13 +11,12 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{BufRead, BufReader, BufWriter, Read, Seek, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use backup::files::durable;
 use coordinator_core::AuditHead;
 use coordinator_core::codec::encode_audit_entry;
 use coordinator_snapshot::SnapshotFileError;
+use proto::atomic_file::{self, TempPath};
 use proto::env::Env;
 use proto::{input_file, v1};
 use proto_types::{Code, FleetId, LogTime};
@@ -181,11 +180,10 @@ pub fn refuse_existing(out: &Path) -> Result<()> {
 /// name only when it is complete.
 pub(super) struct AuditExportWriter {
     out: PathBuf,
-    partial: PathBuf,
+    partial: TempPath,
     file: BufWriter<File>,
     opening: AuditExportHeader,
     at: AuditHead,
-    is_finished: bool,
 }
 
 impl AuditExportWriter {
@@ -193,17 +191,8 @@ impl AuditExportWriter {
         let bad = || Error::new(Code::Damaged, "the export's header is invalid");
         let fleet_id = FleetId::from_slice(&opening.fleet_id).map_err(|_| bad())?;
         let head = opening.head.as_ref().map(AuditPositionView::from).ok_or_else(bad)?;
-        let mut partial = out.to_owned().into_os_string();
-        partial.push(".partial");
-        let partial = PathBuf::from(partial);
-        // Remove a leftover from an interrupted run.
-        let _ = std::fs::remove_file(&partial);
-        let file = std::fs::OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(&partial)
-            .map_err(|error| Error::io("write", &partial, &error))?;
+        let (file, partial) =
+            atomic_file::begin_large(out).map_err(|error| Error::io("write", out, &error))?;
         let opening = AuditExportHeader {
             format: FORMAT.to_owned(),
             version: VERSION,
@@ -217,7 +206,6 @@ impl AuditExportWriter {
             file: BufWriter::new(file),
             at: AuditHead::first(fleet_id),
             opening,
-            is_finished: false,
         };
         let line = serde_json::to_string(&writer.opening);
         writer.line(line)?;
@@ -252,18 +240,10 @@ impl AuditExportWriter {
         self.line(line)?;
         let failed = |error: &std::io::Error| Error::io("write", &self.partial, error);
         self.file.flush().map_err(|error| failed(&error))?;
-        durable::sync(self.file.get_ref()).map_err(|error| failed(&error))?;
-        durable::publish(&self.partial, &self.out)
+        atomic_file::sync(self.file.get_ref()).map_err(|error| failed(&error))?;
+        atomic_file::publish(&self.partial, &self.out)
             .map_err(|error| Error::io("create", &self.out, &error))?;
-        self.is_finished = true;
         Ok(self.opening.head.clone())
-    }
-}
-
-impl Drop for AuditExportWriter {
-    fn drop(&mut self) {
-        // The export has either been renamed or been abandoned.
-        let _ = std::fs::remove_file(&self.partial);
     }
 }
 

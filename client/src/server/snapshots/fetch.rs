@@ -7,9 +7,9 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use backup::files::durable;
 use coordinator::{NewestSnapshot, SnapshotRepository};
 use proto::ApiError;
+use proto::atomic_file;
 use proto::env::Env;
 use proto_types::{Code, LogTime};
 
@@ -47,7 +47,7 @@ pub async fn fetch_scheduled(
     let is_damaged = found.as_ref().is_err_and(|error| error.code() == Code::Damaged);
     let published = match &found {
         Err(_) if !(is_damaged && options.partial) => Ok(()),
-        _ => durable::publish(&partial, out).map_err(|error| Error::io("create", out, &error)),
+        _ => atomic_file::publish(&partial, out).map_err(|error| Error::io("create", out, &error)),
     };
     // Remove the partial file, and report the original error.
     let _ = std::fs::remove_file(&partial);
@@ -91,7 +91,7 @@ fn fetch(
         .open(to)
         .map_err(|error| Error::io("write", to, &error))?;
     io::copy(&mut from, &mut file)
-        .and_then(|_| durable::sync(&file))
+        .and_then(|_| atomic_file::sync(&file))
         .map_err(|error| Error::io("copy the snapshot to", to, &error))?;
     Ok(chosen)
 }

@@ -18,11 +18,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use backup::files::durable;
 use coordinator_snapshot::{
     SnapshotFileError, SnapshotFileSummary, SnapshotInspection, SnapshotRowCounts,
     VerifiedSnapshot, VerifyingSnapshotWriter, reopen_from_disk,
 };
+use proto::atomic_file;
 use proto::env::Env;
 use proto::v1::fleet_client::FleetClient;
 use proto::v1::snapshot_part::Part;
@@ -299,7 +299,7 @@ fn write(path: &Path, mut parts: mpsc::Receiver<Part>, env: &Env) -> Result<Veri
             Part::LeaderAddress(_) => {}
             Part::Seal(seal) => {
                 let (file, written) = writer.finish(&seal.into()).map_err(bad)?;
-                durable::sync(&file).map_err(io("sync"))?;
+                atomic_file::sync(&file).map_err(io("sync"))?;
                 let synced = reopen_from_disk(file, path).map_err(io("read back"))?;
                 written.read_back(synced).map_err(bad)?;
                 return written.wait_for_verification().map_err(bad);
@@ -355,7 +355,7 @@ impl Client {
                 return Err(error);
             }
         };
-        if let Err(error) = durable::publish(&partial, out) {
+        if let Err(error) = atomic_file::publish(&partial, out) {
             let _ = std::fs::remove_file(&partial);
             return Err(Error::io("create", out, &error));
         }

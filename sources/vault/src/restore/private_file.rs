@@ -1,15 +1,14 @@
 //! Writes the local unseal key files of a restore. They are readable only by their owner, written
 //! atomically, and synced to disk before Vault depends on them.
 
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 
-use backup::files::durable;
 use backup::restore::RestoreError;
 use backup::text::escape;
+use proto::atomic_file::{self, NamedTempFile, directory_of};
 use proto_types::Code;
 use source_http::refusal;
-use tempfile::NamedTempFile;
 
 /// A temporary file in the destination directory that is renamed when it is finished.
 pub(super) struct PendingKeyFile {
@@ -24,14 +23,10 @@ fn write_error(path: &Path) -> impl Fn(io::Error) -> RestoreError {
     }
 }
 
-fn directory_of(path: &Path) -> &Path {
-    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
-}
-
 impl PendingKeyFile {
     pub(super) fn begin(path: &Path) -> Result<Self, RestoreError> {
         let made = std::fs::create_dir_all(directory_of(path));
-        let file = made.and_then(|()| NamedTempFile::new_in(directory_of(path)));
+        let file = made.and_then(|()| atomic_file::begin(path));
         Ok(Self { file: file.map_err(write_error(path))?, path: path.to_owned() })
     }
 
@@ -42,13 +37,6 @@ impl PendingKeyFile {
     }
 
     pub(super) fn finish(self, bytes: &[u8]) -> Result<(), RestoreError> {
-        let Self { mut file, path } = self;
-        let write = || {
-            file.write_all(bytes)?;
-            durable::sync(file.as_file())?;
-            file.persist(&path)?;
-            durable::sync_parent(&path)
-        };
-        write().map_err(write_error(&path))
+        atomic_file::finish(self.file, &self.path, bytes).map_err(write_error(&self.path))
     }
 }
