@@ -260,7 +260,7 @@ mod tests {
             LastBucket { url, endpoint, region, account }
                 .command(&["find", "--", "a"].map(str::to_owned))
         };
-        let expected = r"AWS_REGION='a'\''; b' strongroom find --from 's3://b/$(c)' -- a";
+        let expected = r#"AWS_REGION="a'; b" strongroom find --from 's3://b/$(c)' -- a"#;
         assert_eq!(command("s3://b/$(c)", "a'; b").unwrap(), expected);
         assert_eq!(command("s3://b", "a\nb"), None);
         assert_eq!(command("--to=s3://b", ""), None);
