@@ -5,8 +5,6 @@ use std::time::Duration;
 
 use proto_types::LogTime;
 
-use crate::platform::process_entry;
-
 /// The Prometheus type of a metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MetricKind {
@@ -80,8 +78,6 @@ pub const SECONDS: [f64; 21] = [
 
 /// Interval between updates of the process metrics.
 pub const PROCESS_METRICS_INTERVAL: Duration = Duration::from_secs(5);
-/// Linux reports process times in hundredths of a second, regardless of the kernel's tick rate.
-const TICKS_PER_SECOND: u64 = 100;
 
 /// Converts a value for use in a metric. The loss of precision above 2^53 is negligible.
 #[allow(clippy::cast_precision_loss)]
@@ -94,56 +90,27 @@ pub fn seconds(time: LogTime) -> f64 {
     as_f64(time.as_millis()) / 1000.0
 }
 
-/// Reads the process metrics from `/proc/self`, omitting unavailable values. The start time `began`
-/// is passed in because strongroom's systemd units hide the rest of `/proc`, including the boot
-/// time.
+/// Reads the process metrics, omitting unavailable values. The start time `began` is passed in
+/// because strongroom's systemd units hide the boot time in `/proc`.
 pub fn process(began: LogTime) -> Vec<(Metric, u64)> {
-    let read = |name| {
-        process_entry(name).and_then(|path| std::fs::read_to_string(path).ok()).unwrap_or_default()
-    };
-    // Do not count the descriptor used to list the directory.
-    let open = process_entry("fd").and_then(|path| path.read_dir().ok());
-    let open = open.map(|all| all.count().saturating_sub(1) as u64);
-    let samples = parse_proc_files(&read("stat"), &read("status"), &read("limits")).into_iter();
-    let samples = samples.chain([(OPEN_FILES, open), (STARTED, Some(began.as_millis() / 1000))]);
+    let names = [CPU, RESIDENT, VIRTUAL, THREADS, OPEN_FILES, OPEN_FILES_MAX];
+    let samples = names.into_iter().zip(crate::platform::process_usage());
+    let samples = samples.chain([(STARTED, Some(began.as_millis() / 1000))]);
     let metric = |name| COMMON.iter().copied().find(|metric| metric.name == name);
     samples.filter_map(|(name, value)| metric(name).zip(value)).collect()
-}
-
-/// Parses the contents of the `/proc/self` files as described in proc(5).
-fn parse_proc_files(stat: &str, status: &str, limits: &str) -> [(&'static str, Option<u64>); 5] {
-    // The second field is the program name in parentheses, and may contain any character.
-    let field = |number: usize| -> Option<u64> {
-        stat.rsplit_once(')')?.1.split_whitespace().nth(number - 3)?.parse().ok()
-    };
-    let after = |text: &str, prefix: &str| -> Option<u64> {
-        let line = text.lines().find_map(|line| line.strip_prefix(prefix))?;
-        line.split_whitespace().next()?.parse().ok()
-    };
-    let ticks = field(14).zip(field(15)).map(|(user, system)| user + system);
-    [
-        (CPU, ticks.map(|ticks| ticks / TICKS_PER_SECOND)),
-        (RESIDENT, after(status, "VmRSS:").map(|kibibytes| kibibytes * 1024)),
-        (VIRTUAL, field(23)),
-        (THREADS, field(20)),
-        (OPEN_FILES_MAX, after(limits, "Max open files")),
-    ]
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    #[cfg(target_os = "linux")]
     #[test]
-    fn metrics_are_parsed_for_any_process_name() {
-        let stat =
-            "7 (a) b (c) S 1 7 7 0 -1 4194304 84 0 0 0 250 160 9 9 20 0 12 0 4500 2654208 229 0";
-        let status = "VmHWM:\t 9 kB\nVmRSS:\t     916 kB\n";
-        let limits =
-            "Max processes 5 6 processes\nMax open files            1024    4096   files\n";
-        let values = parse_proc_files(stat, status, limits).map(|(_, value)| value);
-        assert_eq!(values, [4, 916 * 1024, 2_654_208, 12, 1024].map(Some));
-        assert_eq!(parse_proc_files("", "", "").map(|(_, value)| value), [None; 5]);
-        assert_eq!(process(LogTime::ZERO).len(), 7);
+    fn every_process_metric_has_its_own_value() {
+        let samples = process(LogTime::from_millis(7000));
+        let value = |name| samples.iter().find(|(metric, _)| metric.name == name).unwrap().1;
+        assert_eq!((samples.len(), value(STARTED)), (7, 7));
+        assert!(value(THREADS) < value(RESIDENT) && value(RESIDENT) < value(VIRTUAL));
+        assert!(value(OPEN_FILES) < value(OPEN_FILES_MAX));
     }
 }
