@@ -8,8 +8,9 @@ use std::convert::Infallible;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use backup::retry_log::{RetryLog, retry_delays};
+use backup::retry_log::RetryLog;
 use bytes::Bytes;
+use proto::backoff::retry_delays;
 use proto::env::Env;
 use proto::fleet_client::FleetClient;
 use proto::v1::backup_client::BackupClient;

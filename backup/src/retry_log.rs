@@ -1,54 +1,19 @@
-//! Retry backoff and throttled logging of repeated failures. The log gets one line at the first
+//! Throttled logging of repeated failures. The log gets one line at the first
 //! failure, occasional lines while it persists, and one on recovery.
 
 use std::fmt::Display;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
+use proto::log_throttle::LogThrottle;
 use proto_types::env::Clock;
 use proto_types::{Code, lock};
 
-/// Interval between the first two log lines. It doubles after each line.
-const LOG_INTERVAL_MIN_MS: u64 = 60_000;
-const LOG_INTERVAL_MAX_MS: u64 = 60 * 60_000;
-
-/// Returns an endless exponential backoff with jitter.
-pub fn retry_delays(min: Duration, max: Duration) -> ExponentialBackoff {
-    ExponentialBuilder::default()
-        .with_min_delay(min)
-        .with_max_delay(max)
-        .with_jitter()
-        .without_max_times()
-        .build()
-}
-
-/// An ongoing failure: its code, its start time, and when to log it again.
-#[derive(Debug, Clone, Copy)]
+/// An ongoing failure: its latest code, and its start time.
 struct OngoingFailure {
     code: Code,
     since_ms: u64,
-    again_ms: u64,
-    pause_ms: u64,
-}
-
-impl OngoingFailure {
-    /// Records another failure, and returns whether to log it.
-    fn next(before: Option<Self>, code: Code, now_ms: u64) -> (Self, bool) {
-        match before {
-            Some(wait) if wait.code == code && now_ms < wait.again_ms => (wait, false),
-            Some(wait) if wait.code == code => {
-                let pause_ms = (wait.pause_ms * 2).min(LOG_INTERVAL_MAX_MS);
-                (Self { again_ms: now_ms + pause_ms, pause_ms, ..wait }, true)
-            }
-            // A different error code is logged immediately.
-            before => {
-                let since_ms = before.map_or(now_ms, |wait| wait.since_ms);
-                let again_ms = now_ms + LOG_INTERVAL_MIN_MS;
-                (Self { code, since_ms, again_ms, pause_ms: LOG_INTERVAL_MIN_MS }, true)
-            }
-        }
-    }
+    throttle: LogThrottle,
 }
 
 /// Tracks and logs the failures of one operation that is retried until it succeeds, across backups.
@@ -70,9 +35,14 @@ impl RetryLog {
     pub fn record_failure(&self, code: Code) -> Option<u64> {
         let now_ms = self.clock.elapsed_millis();
         let mut wait = lock(&self.now);
-        let (next, should_log) = OngoingFailure::next(*wait, code, now_ms);
-        *wait = Some(next);
-        should_log.then(|| now_ms.saturating_sub(next.since_ms) / 1000)
+        let new = |since_ms| OngoingFailure { code, since_ms, throttle: LogThrottle::new() };
+        let failure = wait.get_or_insert_with(|| new(now_ms));
+        // A different error code is logged immediately.
+        if failure.code != code {
+            *failure = new(failure.since_ms);
+        }
+        failure.throttle.due_at((), Duration::from_millis(now_ms))?;
+        Some(now_ms.saturating_sub(failure.since_ms) / 1000)
     }
 
     /// Records a failure that will be retried, and logs it unless it is throttled.
@@ -126,28 +96,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn waiting_is_logged_with_backoff_and_on_new_cause() {
-        let minute = 60_000;
-        let mut wait = None;
-        let mut logged_minutes = Vec::new();
-        for second in 0..4 * 3600 {
-            let (next, should_log) = OngoingFailure::next(wait, Code::Unavailable, second * 1000);
-            wait = Some(next);
-            logged_minutes.extend(should_log.then_some(second * 1000 / minute));
-        }
-        assert_eq!(logged_minutes, [0, 1, 3, 7, 15, 31, 63, 123, 183]);
-        let (other, should_log) = OngoingFailure::next(wait, Code::NoSpace, 240 * minute);
-        assert!(should_log && other.since_ms == 0, "{other:?}");
-        assert!(!OngoingFailure::next(Some(other), Code::NoSpace, 240 * minute + 1).1);
-    }
-
-    #[test]
-    fn pauses_grow_to_the_maximum_and_never_end() {
-        let seconds = |s| Duration::from_secs(s);
-        let pauses: Vec<Duration> = retry_delays(seconds(1), seconds(30)).take(100).collect();
-        assert!(
-            pauses[0] < seconds(3) && pauses[20..].iter().all(|p| *p >= seconds(30)),
-            "{pauses:?}"
-        );
+    fn a_failure_is_logged_once_for_each_new_cause() {
+        let log = RetryLog::new("test", Arc::new(proto_types::env::SystemClock));
+        let is_logged = |code| log.record_failure(code).is_some();
+        let codes = [Code::Unavailable, Code::Unavailable, Code::NoSpace, Code::NoSpace];
+        assert_eq!(codes.map(is_logged), [true, false, true, false]);
+        log.succeeded();
+        assert!(is_logged(Code::NoSpace));
     }
 }

@@ -9,6 +9,7 @@ extern crate self as proto;
 
 pub mod atomic_file;
 pub mod authority;
+pub mod backoff;
 pub mod boxed_future;
 pub mod ca_rotation;
 pub mod certificate_time;

@@ -12,12 +12,12 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use proto_types::Code;
 use zeroize::Zeroizing;
 
 use crate::atomic_file::{self, write_atomically};
 use crate::authority::{PrivateKey, certificate_pem};
+use crate::backoff::retry_delays;
 use crate::ca_rotation::{CaHistory, resolve_trusted_roots};
 use crate::env::Env;
 use crate::error::ApiError;
@@ -50,7 +50,7 @@ pub async fn run_renewal_loop<F, Fut, L, Look>(
     L: Fn() -> Look,
     Look: Future<Output = Result<Option<CaHistory>, ApiError>>,
 {
-    let mut delays = delays();
+    let mut delays = retry_delays(DELAY_MIN, DELAY_MAX);
     loop {
         let is_behind = match look().await {
             Ok(Some(ca_history)) => match follow_authority(env, files, tls, &ca_history).await {
@@ -77,7 +77,7 @@ pub async fn run_renewal_loop<F, Fut, L, Look>(
         }
         match renew_now(env, files, tls, &ask).await {
             Ok(()) => {
-                delays = self::delays();
+                delays = retry_delays(DELAY_MIN, DELAY_MAX);
                 let ends_ms = tls.certificate_metadata().ends.as_millis();
                 tracing::info!(
                     event = "certificate_renewed",
@@ -179,15 +179,6 @@ pub async fn request_certificate(
         })
         .await?;
     Ok(renewed.certificate_pem)
-}
-
-fn delays() -> ExponentialBackoff {
-    ExponentialBuilder::default()
-        .with_min_delay(DELAY_MIN)
-        .with_max_delay(DELAY_MAX)
-        .with_jitter()
-        .without_max_times()
-        .build()
 }
 
 /// Renews the certificate immediately.

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use backup::retry_log::{RetryLog, retry_delays};
+use backup::retry_log::RetryLog;
+use proto::backoff::retry_delays;
 use proto::env::Env;
 use proto_types::{AccessHash, Code};
 

@@ -17,9 +17,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use backup::files::{HomeError, load_recovery_public};
-use backup::retry_log::{RetryLog, retry_delays};
+use backup::retry_log::RetryLog;
 use backup::source::ChangeWatchers;
 use futures::future::BoxFuture;
+use proto::backoff::retry_delays;
 use proto::env::{Env, incoming};
 use proto::fleet_client::{FleetClient, RetryPolicy};
 use proto::serving::status_server::StatusServer;

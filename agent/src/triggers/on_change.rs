@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use backup::source::ChangeWatchers;
 use futures::future::select_all;
+use proto::backoff::doubling;
 use proto::env::Env;
 use proto_types::Code;
 use tokio::time::Instant;
@@ -47,20 +48,17 @@ async fn change_backup_loop(
     service: &LocalAgentService,
     followers: &ChangeWatchers,
 ) -> Result<Infallible, BackupError> {
-    let mut pause = BACKOFF_INITIAL;
+    let mut delays = doubling(BACKOFF_INITIAL, BACKOFF_MAX);
     let mut incomplete = IncompleteSourceRetry::default();
     loop {
         let due = followers.values().filter_map(|follower| follower.due_in_millis()).min();
         match due {
             Some(0) => match back_up(service, followers).await? {
                 Some(sources) => {
-                    pause = BACKOFF_INITIAL;
+                    delays = doubling(BACKOFF_INITIAL, BACKOFF_MAX);
                     incomplete.schedule(sources);
                 }
-                None => {
-                    tokio::time::sleep(pause).await;
-                    pause = (pause * 2).min(BACKOFF_MAX);
-                }
+                None => tokio::time::sleep(delays.next().unwrap_or(BACKOFF_MAX)).await,
             },
             Some(wait) => {
                 tokio::select! {

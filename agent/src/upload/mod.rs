@@ -24,7 +24,8 @@ use tonic::transport::Channel;
 
 pub(crate) use limiter::BandwidthLimiter;
 
-use backup::retry_log::{RetryLog, retry_delays};
+use backup::retry_log::RetryLog;
+use proto::backoff::retry_delays;
 
 /// Payload size of one message. The protocol allows 1 MiB, but every hop buffers several messages,
 /// and this size fits in the CPU cache. With 1 MiB messages, a measured upload took 25% longer.

@@ -19,6 +19,7 @@ use ::agent::keys::identity_secret::{
 use backup::retry_log::RetryLog;
 use bundle::SigningKey;
 use proto::authority::PrivateKey;
+use proto::backoff::{ExponentialBackoff, doubling};
 use proto::env::Env;
 use proto_types::{Code, SigningPublicKey};
 use source_kubernetes::{ApiFailure, SecretLocation};
@@ -35,8 +36,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval at which an enrolled agent looks for a token in its identity Secret.
 const DELIVERY_CHECK_MS: u64 = 30_000;
 /// Backoff for a refused token. Each attempt adds an audit event.
-const REFUSED_DELAY_MIN_MS: u64 = 10_000;
-const REFUSED_DELAY_MAX_MS: u64 = 300_000;
+const REFUSED_DELAY_MIN: Duration = Duration::from_secs(10);
+const REFUSED_DELAY_MAX: Duration = Duration::from_secs(300);
 
 /// Enrolls one agent pod.
 pub(super) struct Enroller<'a> {
@@ -55,7 +56,7 @@ pub(super) struct Enroller<'a> {
 }
 
 struct Backoff {
-    delay_ms: u64,
+    delays: ExponentialBackoff,
     until_ms: u64,
 }
 
@@ -330,10 +331,10 @@ impl<'a> Enroller<'a> {
         error: Error,
     ) -> Result<()> {
         let (code, attempt) = (error.code(), (token.hash(), signing));
-        let doubled = self.refused.get(&attempt).map_or(0, |backoff| backoff.delay_ms * 2);
-        let delay_ms = doubled.clamp(REFUSED_DELAY_MIN_MS, REFUSED_DELAY_MAX_MS);
-        let until_ms = self.env.clock.elapsed_millis() + delay_ms;
-        self.refused.insert(attempt, Backoff { delay_ms, until_ms });
+        let delays = doubling(REFUSED_DELAY_MIN, REFUSED_DELAY_MAX);
+        let backoff = self.refused.entry(attempt).or_insert(Backoff { delays, until_ms: 0 });
+        let delay = backoff.delays.next().unwrap_or(REFUSED_DELAY_MAX);
+        backoff.until_ms = self.env.clock.elapsed_millis() + delay.as_secs() * 1000;
         let error = match code {
             Code::PermissionDenied | Code::AlreadyExists => error.with_remedy(
                 "if this cluster was enrolled before, run `strongroom cluster enroll NAME --again \

@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use backup::retry_log::{RetryLog, retry_delays};
+use backup::retry_log::RetryLog;
+use proto::backoff::retry_delays;
 use proto_types::env::Clock;
 use serde_json::Value;
 use tokio::sync::Notify;

@@ -7,8 +7,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use ::kube::api::{ListParams, Request};
-use backup::retry_log::{RetryLog, retry_delays};
+use backup::retry_log::RetryLog;
 use backup::source::SourceIssue;
+use proto::backoff::retry_delays;
 use proto::env::Env;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;

@@ -16,9 +16,10 @@ use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use backup::retry_log::{RetryLog, retry_delays};
+use backup::retry_log::RetryLog;
 use backup::source::{GuardContext, configs_of};
 use futures::future::join_all;
+use proto::backoff::retry_delays;
 use proto_types::{Code, lock};
 use serde_json::{Value, json};
 use tokio::runtime::Handle;
