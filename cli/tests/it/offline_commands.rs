@@ -184,7 +184,7 @@ fn every_time_flag_prints_the_parsed_time() {
         String::from_utf8(ran.stderr).unwrap()
     };
     for (args, option) in [(&restore[..], "--at"), (&export, "--at")] {
-        let stderr = run(args, "24.12.2020 00:50");
+        let stderr = run(args, "2020-12-24 00:50");
         let understood = format!("{option} is 2020-12-24 00:50:00 +01:00 (");
         assert!(stderr.starts_with(&understood), "{args:?}: {stderr}");
     }

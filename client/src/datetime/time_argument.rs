@@ -14,7 +14,7 @@ use super::time_parser::{self, DaySpec, TimeComponents, TimeOfDaySpec};
 pub const BEFORE_DELETION: &str = "before-deletion";
 /// The accepted formats, for error messages.
 const EXPECTED: &str = "use a time such as 2026-12-24 14:05 (optionally with a UTC offset), \
-                        24.12.2026, 14:05, yesterday 14:05 or 2h ago";
+                        14:05, yesterday 14:05 or 2h ago";
 /// How far in the future a time may be. Tables show the coordinators' time, which may be ahead of
 /// the local clock.
 const CLOCK_SKEW_MAX_MS: i64 = 60_000;
@@ -80,7 +80,7 @@ pub fn parse_time(
     let (first, last, has_clock) = match relative(trimmed, time_usage, now).map_err(wrong)? {
         Some(time) => (time, time, false),
         None => {
-            let written = time_parser::read(trimmed, now).map_err(wrong)?;
+            let written = time_parser::read(trimmed).map_err(wrong)?;
             let (first, last) = absolute(&written, time_usage, now)
                 .map_err(|what| format!("invalid time {text:?}: {what}"))?;
             (first, last, written.clock.is_some())
@@ -110,62 +110,28 @@ pub fn parse_time(
     Ok(TimeArgument { time: LogTime::from_millis(time), description, has_clock })
 }
 
-/// Parses `now`, a relative time in the past or future, or a Unix timestamp.
+/// Parses `now`, a duration before or after it, or a Unix timestamp.
 fn relative(
     text: &str,
     time_usage: TimeArgumentUsage<'_>,
     now: &Zoned,
 ) -> Result<Option<Timestamp>, String> {
-    let lower = lowercase_units(text);
-    if lower == "now" {
+    if text == "now" {
         return Ok(Some(now.timestamp()));
     }
-    if let Some(time) = parse_unix_timestamp(&lower) {
+    if let Some(time) = parse_unix_timestamp(text) {
         return Ok(Some(time));
     }
     // Require a unit, because a time of day can also parse as a duration.
-    let span = |text: &str| {
-        let span = text.trim().parse::<Span>().ok().filter(|span| !span.is_negative());
-        span.filter(|_| text.contains(|c: char| c.is_ascii_alphabetic()))
-    };
-    let no_length = || "the duration is not valid".to_owned();
-    let far = |_| "it is out of range".to_owned();
-    if let Some(age) = lower.strip_suffix("ago") {
-        let before = now.checked_sub(span(age).ok_or_else(no_length)?).map_err(far)?;
-        return Ok(Some(before.timestamp()));
+    if !text.starts_with(|c: char| c.is_ascii_digit()) || text.contains(':') {
+        return Ok(None);
     }
-    let to_come = lower.strip_prefix("in ").or_else(|| lower.strip_suffix("from now"));
-    match (to_come, span(&lower)) {
-        (Some(length), _) => {
-            let after = now.checked_add(span(length).ok_or_else(no_length)?).map_err(far)?;
-            Ok(Some(after.timestamp()))
-        }
-        (None, Some(length)) if time_usage == TimeArgumentUsage::Deadline => {
-            Ok(Some(now.checked_add(length).map_err(far)?.timestamp()))
-        }
-        // As in `kubectl logs --since 1h`.
-        (None, Some(length)) => Ok(Some(now.checked_sub(length).map_err(far)?.timestamp())),
-        (None, None) => Ok(None),
-    }
-}
-
-/// Lowercases the text for duration parsing.
-///
-/// As in systemd, the unit `M` means months and `m` means minutes, so `M` becomes `mo`. ISO 8601
-/// durations such as `PT6M` are already unambiguous.
-fn lowercase_units(text: &str) -> String {
-    let mut lower = String::with_capacity(text.len());
-    for (at, c) in text.char_indices() {
-        let before = text[..at].trim_end();
-        let word = before.rsplit(' ').next().unwrap_or_default();
-        let is_unit = word.ends_with(|c: char| c.is_ascii_digit())
-            && !text[at + c.len_utf8()..].starts_with(char::is_alphabetic);
-        match c {
-            'M' if is_unit && !word.starts_with(['P', 'p']) => lower.push_str("mo"),
-            _ => lower.extend(c.to_lowercase()),
-        }
-    }
-    lower
+    // As in systemd, `M` means months and `m` means minutes.
+    let Ok(span) = text.replace('M', "mo").parse::<Span>() else { return Ok(None) };
+    // Without `ago`, a deadline is in the future. Other times are as in `kubectl logs --since 1h`.
+    let span = if time_usage == TimeArgumentUsage::Deadline { span } else { -span.abs() };
+    let time = now.checked_add(span).map_err(|_| "it is out of range")?;
+    Ok(Some(time.timestamp()))
 }
 
 /// Parses `@1795269930`, or a plain Unix timestamp in seconds or milliseconds.

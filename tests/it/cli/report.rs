@@ -136,7 +136,7 @@ async fn report_shows_rpo_drills_retention_and_missing_clusters() {
     for (arguments, code, part) in [
         (["--cluster", "pier"], Code::ClusterNotFound, "pier"),
         (["-l", "env=none"], Code::NothingMatches, "env=none"),
-        (["--since", "in 2d"], Code::InvalidArgument, "future"),
+        (["--since", "2999-01-01"], Code::InvalidArgument, "future"),
         (["--expect", &empty], Code::InvalidConfig, "no clusters"),
         (["--expect", &invalid], Code::InvalidConfig, "line 2"),
     ] {

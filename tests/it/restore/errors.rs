@@ -129,7 +129,7 @@ async fn no_such_backup(cli: &Cli, kek: &Path, out: &Path) {
         ),
         (
             "a local time before the first point",
-            &["--cluster", "harbour", "--at", "02.01.2001 23:50"],
+            &["--cluster", "harbour", "--at", "2001-01-02 23:50"],
             Code::PointNotFound,
             "2001-01-02 23:50:00",
         ),
