@@ -24,7 +24,7 @@ mod streams;
 pub mod telemetry;
 
 pub use coordinator_config as config;
-pub use coordinator_core::{PROTECTION_LEVEL, finding_kinds};
+pub use coordinator_core::finding_kinds;
 pub use coordinator_policy as policy_file;
 pub use coordinator_snapshot as snapshot_file;
 pub use scheduled_snapshots::{NewestSnapshot, SnapshotRepository};

@@ -104,7 +104,6 @@ fn findings_are_raised_only_through_table_entries() {
         "coordinator/core/src/handlers/findings.rs",
         "coordinator/core/src/handlers/losses.rs",
         "coordinator/core/src/handlers/notifications.rs",
-        "coordinator/core/src/state/downgrade.rs",
         "coordinator/core/src/state/query.rs",
         "coordinator/core/src/model/findings.rs",
         "coordinator/core/src/command/finding_handle.rs",

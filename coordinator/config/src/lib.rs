@@ -16,7 +16,7 @@ mod validation;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use coordinator_core::{BundleLocation, DEFAULT_SNAPSHOTS_LEVEL, State};
+use coordinator_core::{BundleLocation, State};
 use proto::input_file::InputLimit;
 use proto::tls::TlsFiles;
 use proto_types::{Code, FleetId, NodeId};
@@ -235,8 +235,7 @@ impl Config {
     pub fn scheduled_snapshots(&self, state: &State) -> Option<&SnapshotsConfig> {
         let is_in_effect = |default: &&SnapshotsConfig| {
             let has_begun = state.last_snapshot().is_some_and(|row| row.target == default.to.url);
-            state.level() >= DEFAULT_SNAPSHOTS_LEVEL
-                && (state.location().to == BundleLocation::Bucket || has_begun)
+            state.location().to == BundleLocation::Bucket || has_begun
         };
         self.snapshots.as_ref().or(self.default_snapshots.as_ref().filter(is_in_effect))
     }

@@ -70,8 +70,8 @@ fn config_errors_include_location_and_remedy() {
             &["limits.cluster_bytes_max: 0", "remove"],
         ),
         ("[fleet]", "[raft]\nhartbeat_ms = 1\n[fleet]", &["unknown field `hartbeat_ms`"]),
-        ("[fleet]", "[upgrade]\nlevel_max = 999\n[fleet]", &["upgrade.level_max:", " 1 to "]),
-        ("[fleet]", "[upgrade]\nlevel_max = 0\n[fleet]", &["upgrade.level_max:", "remove"]),
+        ("[fleet]", "[upgrade]\nlevel_max = 999\n[fleet]", &["upgrade.level_max:", "at most"]),
+        ("[fleet]", "[upgrade]\nlevel_max = 10\n[fleet]", &["upgrade.level_max:", "least 11"]),
     ] {
         let text = GOOD.replacen(from, to, 1);
         assert_ne!(text, GOOD, "{from} is not in the file");

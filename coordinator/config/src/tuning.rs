@@ -151,9 +151,8 @@ pub struct UpgradeConfig {
     /// Highest feature level that this coordinator supports. Defaults to the newest level of this
     /// version.
     ///
-    /// With a lower value, the coordinator behaves exactly like a version of that level. The
-    /// fleet's level does not rise, and the older version can be started again on the same data
-    /// directory.
+    /// With a lower value, the fleet's level does not rise, so the older version can be started again
+    /// on the same data directory. It must be at least [`Level::RUNNING`].
     pub level_max: Option<u16>,
 }
 

@@ -232,11 +232,11 @@ fn check_members(file: &RawCoordinatorConfig, problems: &mut Vec<String>) {
 }
 
 fn check_upgrade(upgrade: UpgradeConfig, problems: &mut Vec<String>) {
-    let (oldest, newest) = (Level::OLDEST, Level::NEWEST);
-    if upgrade.level_max.is_some_and(|max| !(oldest.get()..=newest.get()).contains(&max)) {
+    let (lowest, newest) = (Level::RUNNING, Level::NEWEST);
+    if upgrade.level_max().is_some_and(|max| !(lowest..=newest).contains(&max)) {
         problems.push(format!(
-            "upgrade.level_max: this version supports feature levels {oldest} to {newest}; set \
-             one of them, or remove the key"
+            "upgrade.level_max: must be at least {lowest} and at most {newest}; remove the key. To \
+             upgrade a fleet from a lower feature level, see docs/operations/upgrade.md"
         ));
     }
 }

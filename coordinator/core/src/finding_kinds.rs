@@ -39,8 +39,7 @@ proto_types::finding_kinds! {
     /// new backups do not advance, and nothing expires.
     CLOCK_BEHIND = "clock-behind", Critical, ByItself,
         "compare the coordinators' clocks with the real time, and correct them if they are wrong. \
-         If they are correct, run `strongroom fleet confirm-time` to set log time back, which \
-         needs feature level 9";
+         If they are correct, run `strongroom fleet confirm-time` to set log time back";
     /// A coordinator cannot access the bucket that stores the fleet's backups. It can neither store
     /// nor serve backups. Coordinators that can reach the bucket are unaffected.
     BUCKET_UNREACHABLE = "bucket-unreachable", Critical or Warning "if no backup depends on the \
@@ -106,10 +105,11 @@ proto_types::finding_kinds! {
     CLUSTER_UNKNOWN = "cluster-unknown", Critical, ByPerson,
         "enroll the cluster again (`strongroom cluster enroll NAME`, then the command that it \
          prints), then clear this finding";
-    /// A cluster's agent is too old to read the keys of its own backups, so every backup fails. A
-    /// grant converts those keys to a format that needs version 0.2.0 or later.
-    AGENT_TOO_OLD = "agent-too-old", Critical, ByItself,
-        "upgrade the agent; revoking the grants does not convert the keys back";
+    /// A cluster's agent is older than 0.5.0, which is unsupported. The coordinators still accept its
+    /// backups, but it may overlook a loss of data, or fail to read its own keys after a grant.
+    AGENT_TOO_OLD = "agent-too-old", Critical or Warning "if the agent is from release 0.4.0",
+        ByItself,
+        "upgrade the agent; see docs/operations/upgrade.md";
     /// A cluster's agent has not stored a backup for two days (the default of
     /// `findings.agent_silent_after_hours`). Changes since then are not backed up. Earlier backups
     /// are unaffected.
@@ -192,9 +192,8 @@ proto_types::finding_kinds! {
          snapshot or audit export that does. Check that file with `strongroom audit verify \
          FILE`. To accept the loss, run `strongroom finding clear`";
     /// A cluster's newest backup is empty, or has fewer than half of the items of a recent one. Only
-    /// clusters with an older agent version get this finding; newer agents report
-    /// `source-mass-deletion` instead. The last good backup is held (protected from pruning)
-    /// until you clear the finding.
+    /// coordinators up to 0.5.0 raise this finding. The last good backup is held (protected from
+    /// pruning) until you clear it.
     CLUSTER_MASS_DELETION = "cluster-mass-deletion", Warning, ByPerson,
         "if the deletion was not intended, restore the held backup with `strongroom restore \
          --backup ID`; then run `strongroom finding clear` to release it";
@@ -241,10 +240,6 @@ proto_types::finding_kinds! {
          least that many days, in compliance mode and without an event hold. Convert any versions \
          in governance mode, as docs/buckets.md describes. Then run `strongroom node scrub`. To \
          accept the risk, run `strongroom finding clear`";
-    /// A setting of the coordinators has no effect, because the fleet's feature level is too low.
-    SETTING_INACTIVE = "setting-inactive", Warning, ByItself,
-        "upgrade every coordinator, remove upgrade.level_max from its config, and restart it; see \
-         docs/operations/upgrade.md. To stay at this level, remove the setting instead";
     /// The fleet used a setting before it was recovered, but the new coordinators do not have it.
     /// Neither the bucket nor a snapshot stores settings.
     SETTING_LOST = "setting-lost", Warning, Either,

@@ -1,5 +1,6 @@
 //! Constants for the feature levels (versions of the replicated state) at which the rules of the
-//! state machine change.
+//! state machine change. They apply to logs and states from older releases, because a running fleet
+//! is at [`Level::RUNNING`] or above.
 
 use proto_types::Level;
 
@@ -12,7 +13,7 @@ pub const PROTECTION_LEVEL: Level = Level::new(8);
 
 /// From this level on, backups follow the clocks while log time is frozen, and wrong times can be
 /// corrected.
-pub const TIME_CORRECTION_LEVEL: Level = Level::new(9);
+pub(crate) const TIME_CORRECTION_LEVEL: Level = Level::new(9);
 
 /// The feature level at which the catalog is written and snapshots protect pruned objects.
 pub const CATALOG_LEVEL: Level = Level::new(8);
@@ -23,20 +24,16 @@ pub(crate) const TOKEN_MANAGEMENT_LEVEL: Level = Level::new(8);
 
 /// From this level on, replaced wrapped keys and previous recovery keys are tracked until a newer
 /// coordinator snapshot exists.
-pub const SNAPSHOT_KEYS_LEVEL: Level = Level::new(9);
+pub(crate) const SNAPSHOT_KEYS_LEVEL: Level = Level::new(9);
 
 /// From this level on, policies set schedules, RPOs and drills, and agents run tasks.
-pub const MANAGEMENT_LEVEL: Level = Level::new(8);
+pub(crate) const MANAGEMENT_LEVEL: Level = Level::new(8);
 
 /// From this level on, backup coverage excludes empty backups, and records cleared failures and gaps.
 pub(crate) const VERDICT_LEVEL: Level = Level::new(9);
 
 /// From this level on, the state has the access log, personal keys and cluster limits.
-pub const ACCESS_LEVEL: Level = Level::new(8);
-
-/// From this level on, the catalog has access records. Older leaders would not update them after a
-/// revocation.
-pub const ACCESS_CATALOG_LEVEL: Level = Level::new(9);
+pub(crate) const ACCESS_LEVEL: Level = Level::new(8);
 
 /// From this level on, a backup can have another number than the one that its cluster signed.
 pub(crate) const RENUMBERING_LEVEL: Level = Level::new(9);
@@ -48,16 +45,16 @@ pub(crate) const ACCESS_REVIEW_LEVEL: Level = Level::new(9);
 pub const RECOVERY_LEVEL: Level = Level::new(9);
 
 /// From this level on, users can log in through an OIDC provider, and their names are reserved.
-pub const SSO_LEVEL: Level = Level::new(9);
+pub(crate) const SSO_LEVEL: Level = Level::new(9);
 
 /// From this level on, only the agent's drill of the newest backup counts for a policy.
 pub(crate) const POLICY_DRILL_LEVEL: Level = Level::new(9);
 
 /// From this level on, a cluster's row lists every `kube-system` UID that its agent has reported.
-pub const CLUSTER_UIDS_LEVEL: Level = Level::new(9);
+pub(crate) const CLUSTER_UIDS_LEVEL: Level = Level::new(9);
 
 /// From this level on, the state records the bucket objects that cannot be read.
-pub const UNREADABLE_LEVEL: Level = Level::new(9);
+pub(crate) const UNREADABLE_LEVEL: Level = Level::new(9);
 
 /// From this level on, a new key lineage holds the last backup of the previous one.
 pub(crate) const LINEAGE_HOLD_LEVEL: Level = Level::new(9);
@@ -66,24 +63,20 @@ pub(crate) const LINEAGE_HOLD_LEVEL: Level = Level::new(9);
 pub(crate) const APPROVED_LINEAGE_LEVEL: Level = Level::new(9);
 
 /// From this level on, the state queues events for the receivers of notifications.
-pub const NOTIFICATIONS_LEVEL: Level = Level::new(9);
+pub(crate) const NOTIFICATIONS_LEVEL: Level = Level::new(9);
 
 /// From this level on, the state remembers the warnings that a user has accepted.
 pub(crate) const ACCEPTED_FINDINGS_LEVEL: Level = Level::new(9);
 
-/// From this level on, a fleet that uses a bucket saves snapshots there by default. An older leader
-/// would report the schedule as missing.
-pub const DEFAULT_SNAPSHOTS_LEVEL: Level = Level::new(9);
-
 /// From this level on, each loss is a record of its own, and every material change is notified.
-pub const LOSS_LEVEL: Level = Level::new(10);
+pub(crate) const LOSS_LEVEL: Level = Level::new(10);
 
 /// From this level on, the leader extends Object Lock, and findings report the state of the catalog.
-pub const BUCKET_CHECKS_LEVEL: Level = Level::new(10);
+pub(crate) const BUCKET_CHECKS_LEVEL: Level = Level::new(10);
 
 /// From this level on, a token records its creator and ends with that user's access, and findings
 /// report grants that do not match their user.
-pub const OFFBOARDING_LEVEL: Level = Level::new(10);
+pub(crate) const OFFBOARDING_LEVEL: Level = Level::new(10);
 
 /// From this level on, clearing a loss releases only its own hold, and a routine loss that becomes
 /// significant counts toward the limit of those.
@@ -107,4 +100,4 @@ pub(crate) const STAND_IN_LEVEL: Level = Level::new(11);
 
 /// From this level on, there are the automation role and releasable holds, and a session remembers
 /// which request each result belongs to.
-pub const AUTOMATION_LEVEL: Level = Level::new(11);
+pub(crate) const AUTOMATION_LEVEL: Level = Level::new(11);

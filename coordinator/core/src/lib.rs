@@ -19,7 +19,6 @@ mod checklist;
 pub mod codec;
 mod command;
 pub mod finding_kinds;
-mod guarantees;
 mod handlers;
 mod levels;
 pub mod limits;
@@ -40,13 +39,7 @@ pub use catalog::{CatalogRecord, RecordExtent, RecordName};
 pub use checklist::{ChecklistFacts, Precaution};
 pub use codec::audit_chain::ChainError;
 pub use command::*;
-pub use guarantees::Guarantee;
-pub use levels::{
-    ACCESS_CATALOG_LEVEL, ACCESS_LEVEL, AUTOMATION_LEVEL, BUCKET_CHECKS_LEVEL, CATALOG_LEVEL,
-    CLUSTER_UIDS_LEVEL, DEFAULT_SNAPSHOTS_LEVEL, LOSS_LEVEL, MANAGEMENT_LEVEL, NOTIFICATIONS_LEVEL,
-    OFFBOARDING_LEVEL, PROTECTION_LEVEL, RECOVERY_LEVEL, RETENTION_LEVEL, SNAPSHOT_KEYS_LEVEL,
-    SSO_LEVEL, TIME_CORRECTION_LEVEL, UNREADABLE_LEVEL,
-};
+pub use levels::{CATALOG_LEVEL, PROTECTION_LEVEL, RECOVERY_LEVEL, RETENTION_LEVEL};
 pub use model::*;
 pub use retention::rules::{KeepReason, RetentionCandidate, evaluate_rules};
 pub use retention::verdicts::RetentionVerdicts;
@@ -54,7 +47,6 @@ pub use state::State;
 pub use state::access::enrollment::{EnrollmentStatus, Revocations};
 pub use state::access::keys::{ATTESTATION_VALIDITY_MS, AttestationSummary};
 pub use state::bucket::BundleCounts;
-pub use state::downgrade::FIRST_RELEASE_LEVEL;
 pub use state::protection::ProtectionPlan;
 pub use state::query::{ClusterStatus, MissingBundle, UnderReplicatedBundle};
 pub use state::updates::{LogHistoryId, StateUpdate, StateUpdateKind, WatchSnapshot};

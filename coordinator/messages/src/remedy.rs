@@ -37,7 +37,7 @@ pub fn clear_command(finding: &v1::Finding) -> String {
 
 /// Returns the remedy with this finding's values in its commands, so that users can paste them.
 pub fn completed_remedy(finding: &v1::Finding) -> String {
-    // Older agents and coordinators use the earlier spelling.
+    // Findings that an older release stored use the earlier spelling.
     let mut remedy = finding.remedy.replace(" --point ", " --backup ");
     let cluster = &finding.cluster_name;
     if !cluster.is_empty() {
@@ -50,7 +50,7 @@ pub fn completed_remedy(finding: &v1::Finding) -> String {
         let filled = format!("{word} {}", quoted(&finding.subject));
         remedy = remedy.replace(&format!("{word} {placeholder}"), &filled);
     }
-    // Older agents leave these commands open. The oldest held backup precedes all of their losses.
+    // They also leave these commands open. The oldest held backup precedes all of their losses.
     if let Some(held) = finding.held_points.iter().min() {
         let (backup, source) =
             (quoted(&BackupId::new(cluster, *held).to_string()), &finding.subject);

@@ -59,7 +59,6 @@ fn audit_hash_chain_in_snapshot_is_fully_verified() {
         found.summary.audit,
         SnapshotAuditSummary { head: state.audit().head(), missing: 0 }
     );
-    assert_eq!(found.summary.meta.version, 3);
     let mut numbers = Vec::new();
     audit_entries(&whole[..], &found.state, |entry, _| numbers.push(entry.number)).unwrap();
     assert!(numbers.into_iter().eq(1..=2055));

@@ -18,7 +18,7 @@ mod reader;
 mod verifying_writer;
 mod writer;
 
-use coordinator_core::{RETENTION_LEVEL, State, limits};
+use coordinator_core::{State, limits};
 use proto_types::{ByteCount, Code, FleetId, Level, Sha256};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -46,11 +46,7 @@ const AUDIT: &str = "audit/";
 const FORMAT: &str = "strongroom snapshot";
 /// Newest format version. Version 2 has no audit log segments. Up to version 3, a file that
 /// includes bundles has all of them. Version 5 adds the state's feature level.
-///
-/// The oldest version that can represent the snapshot is written, so that older releases can read
-/// it.
 const VERSION: u32 = 5;
-const VERSION_WITHOUT_LEVEL: u32 = 4;
 const VERSION_WITH_ALL_BUNDLES: u32 = 3;
 const VERSION_WITHOUT_AUDIT: u32 = 2;
 
@@ -96,17 +92,10 @@ impl SnapshotFileMeta {
         nodes: BTreeSet<u64>,
     ) -> Option<Self> {
         let fleet = state.fleet()?;
-        let version = if includes_bundles && state.bundles().any(|(_, row)| row.has_no_copy()) {
-            VERSION_WITHOUT_LEVEL
-        } else if state.audit().base().number > 0 {
-            VERSION_WITH_ALL_BUNDLES
-        } else {
-            VERSION_WITHOUT_AUDIT
-        };
-        let meta = Self {
+        Some(Self {
             format: FORMAT.to_owned(),
-            version,
-            level: None,
+            version: VERSION,
+            level: Some(state.level().get()),
             fleet: fleet.id,
             fleet_name: fleet.name.clone(),
             leader,
@@ -117,14 +106,7 @@ impl SnapshotFileMeta {
             includes_bundles,
             program: env!("CARGO_PKG_VERSION").to_owned(),
             nodes,
-        };
-        // The second 0.1 build reads states up to this level, but not version 5.
-        Some(if state.level() > RETENTION_LEVEL { meta.with_level(state.level()) } else { meta })
-    }
-
-    /// Records the state's feature level, so that older readers report a version error instead of damage.
-    pub fn with_level(self, level: Level) -> Self {
-        Self { version: VERSION, level: Some(level.get()), ..self }
+        })
     }
 }
 

@@ -274,7 +274,8 @@ fn snapshot_file_with_unexpected_contents_is_rejected() {
 fn snapshot_of_a_future_level_is_a_version_error() {
     let future = proto_types::Level::new(proto_types::Level::NEWEST.get() + 1);
     let mut made = SnapshotFileFixture::good();
-    made.entries[0].1 = serde_json::to_vec(&meta().with_level(future)).unwrap();
+    made.entries[0].1 =
+        serde_json::to_vec(&SnapshotFileMeta { level: Some(future.get()), ..meta() }).unwrap();
     made.entries[1].1 = b"a state that today's decoder would call damaged".to_vec();
     assert_eq!(
         inspect_error(&SnapshotFileFixture::of(made.entries)).code(),
@@ -317,7 +318,6 @@ fn snapshot_file_may_omit_only_lost_bundles() {
     let state = inspect(FROZEN[2]).unwrap().state;
     codec::write_state(&state, &mut encoded).unwrap();
     let meta = SnapshotFileMeta::new(&state, (3, 7), (40, 41), true, [1, 2, 3].into()).unwrap();
-    assert_eq!(meta.version, 4);
     let made = |meta: &SnapshotFileMeta, state: &[u8]| {
         let meta = serde_json::to_vec(meta).unwrap();
         SnapshotFileFixture::of(vec![(META.to_owned(), meta), (STATE.to_owned(), state.to_vec())])

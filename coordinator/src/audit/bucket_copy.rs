@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coordinator_core::finding_kinds::AUDIT_BEHIND;
-use coordinator_core::{AuditHead, AuditLog, FindingHandle, State};
+use coordinator_core::{AuditHead, FindingHandle, State};
 use coordinator_snapshot::AuditObjectKind::{Segment, Tail};
 use coordinator_snapshot::AuditObjectName;
 use proto::ApiError;
@@ -73,9 +73,8 @@ impl AuditBucketCopy {
                 continue;
             }
             let state = raft.local().state;
-            let is_wanted = state.level() >= AuditLog::BUCKET_LEVEL
-                && bundles.has_fleet_record(&state)
-                && bundles.require_not_superseded().is_ok();
+            let is_wanted =
+                bundles.has_fleet_record(&state) && bundles.require_not_superseded().is_ok();
             let result = match copy.as_ref().filter(|_| is_wanted) {
                 Some(copy) => copy.round(raft, bundles, &mut stored).await,
                 None => Ok(false),

@@ -11,7 +11,7 @@ use std::time::Duration;
 use coordinator_core::limits::AUDIT_REFUSAL_MS;
 use coordinator_core::{Actor, AuditSender, AuditSubject, Command, RecordEvent, Request};
 use proto::env::Env;
-use proto_types::{Code, Level, LogTime, lock};
+use proto_types::{Code, LogTime, lock};
 use tokio::sync::Notify;
 
 use crate::raft::RaftNode;
@@ -88,9 +88,6 @@ pub(crate) async fn record_refusals(env: &Env, raft: &RaftNode, refusals: &Refus
     loop {
         // Wake on a new kind of refusal or on the timeout.
         let _ = tokio::time::timeout(FLUSH_INTERVAL, refusals.new.notified()).await;
-        if raft.local().state.level() < Level::new(2) {
-            continue;
-        }
         for ((actor, action, code), sender, count) in refusals.take_due(env.clock.elapsed_millis())
         {
             let command = RecordEvent {

@@ -147,20 +147,14 @@ impl Authority {
 
     /// Returns whether this node has yet to record the root CA or a new fleet's first admin.
     ///
-    /// Nothing waits for a command that the fleet's feature level does not support, or for an admin
-    /// whose enrollment was rejected.
+    /// Nothing waits for an admin whose enrollment was rejected.
     pub(crate) fn is_initializing(&self, state: &State) -> bool {
-        let is_supported = |command: &Command| command.level() <= state.level();
-        if let Some(command) = self.recording_command(state) {
-            return is_supported(&command);
-        }
         let is_new = state.fleet().is_some_and(|fleet| fleet.generation == 0);
         let can_enroll =
             is_new && state.authority().is_some() && !self.was_refused.load(Ordering::Relaxed);
-        self.first_admin.as_ref().filter(|_| can_enroll).is_some_and(|admin| {
-            let commands = admin.enrollment_commands(state);
-            !commands.is_empty() && commands.iter().all(is_supported)
-        })
+        let admin = self.first_admin.as_ref().filter(|_| can_enroll);
+        self.recording_command(state).is_some()
+            || admin.is_some_and(|admin| !admin.enrollment_commands(state).is_empty())
     }
 
     fn recording_command(&self, state: &State) -> Option<Command> {

@@ -65,7 +65,6 @@ fn authority_is_recorded_once_and_warns_before_expiry() {
     assert!(!authority.is_initializing(&state));
     authority.encrypted_key = Some(b"sealed".to_vec());
     assert!(authority.is_initializing(&state));
-    assert!(!authority.is_initializing(&State::new()), "feature level 1 cannot record a CA");
     assert_eq!(round(&authority, &mut state, NOW), None);
     assert!(!authority.is_initializing(&state));
     let recorded = state.authority().unwrap();

@@ -4,9 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use coordinator_core::finding_kinds::{GRANT_MISMATCH, GRANT_UNSIGNED, NEW_SIGNING_KEY};
-use coordinator_core::{
-    Cluster, Command, FindingHandle, Labels, OFFBOARDING_LEVEL, PrincipalId, State, UserRole,
-};
+use coordinator_core::{Cluster, Command, FindingHandle, Labels, PrincipalId, State, UserRole};
 use proto::label_selector::LabelSelector;
 use proto_types::LogTime;
 use proto_types::access::Grant;
@@ -98,7 +96,7 @@ impl GrantWatch {
         now: LogTime,
         elapsed_ms: u64,
     ) -> Vec<Command> {
-        if state.level() < OFFBOARDING_LEVEL || elapsed_ms < self.next_ms {
+        if elapsed_ms < self.next_ms {
             return Vec::new();
         }
         let log = state.access_log();
@@ -158,7 +156,11 @@ mod tests {
         let fleet = include_bytes!("../../snapshot/tests/fixtures/v4.snapshot");
         let mut state = coordinator_snapshot::inspect(&fleet[..]).unwrap().state;
         let now = state.log_time();
-        run_at(&mut state, now, Command::RaiseLevel(RaiseLevel { to: OFFBOARDING_LEVEL }));
+        run_at(
+            &mut state,
+            now,
+            Command::RaiseLevel(RaiseLevel { to: proto_types::Level::RUNNING }),
+        );
         let (subject, identity) = ([1; 32], "ann@example.com".to_owned());
         let name = state.sso_name(&subject, &identity);
         let login = SsoLoginRecord { token: [2; 32], key: [3; 32], issued: now, ends: now };

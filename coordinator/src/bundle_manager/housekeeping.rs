@@ -39,12 +39,8 @@ pub(crate) fn findings_of_removed_nodes(state: &State) -> Vec<FindingKey> {
     state.findings().map(|(key, _)| key).filter(is_left).cloned().collect()
 }
 
-/// Runs bundle housekeeping and ledger flushing until the future is dropped.
-pub(crate) async fn run_housekeeping(bundle_manager: BundleManager) {
-    tokio::join!(run_bundle_rounds(&bundle_manager), bundle_manager.run_ledger_flusher());
-}
-
-async fn run_bundle_rounds(bundle_manager: &BundleManager) {
+/// Runs bundle housekeeping until the future is dropped.
+pub(crate) async fn run_housekeeping(bundle_manager: &BundleManager) {
     let mut changes = bundle_manager.inner.raft.watch();
     loop {
         let woken = async {

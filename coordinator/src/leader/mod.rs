@@ -97,10 +97,6 @@ pub(crate) async fn lead(shared: &ServiceContext) {
 /// Records the fleet's identity and where it stores its backups, unless it has to wait.
 async fn initialize(shared: &ServiceContext) -> Result<(), ApiError> {
     let raft = &shared.raft;
-    // Raise the feature level first, so that the audit log begins with the initialization.
-    if raft.audit_level_is_imminent().await {
-        return Ok(());
-    }
     let storage = match initial_storage::prepare(shared).await {
         Ok(command) => command,
         Err(reason) => {
@@ -210,9 +206,7 @@ async fn round(
     for command in storage_findings::due_commands(config, &view.state, is_waiting) {
         raft.propose_here(core_request(None, command)).await?;
     }
-    for command in
-        crate::setting_findings::due_commands(config, &view.state, raft.level_is_rising().await)
-    {
+    for command in crate::setting_findings::due_commands(config, &view.state) {
         raft.propose_here(core_request(None, command)).await?;
     }
     check_clusters(config, raft, silence).await?;

@@ -4,8 +4,8 @@
 use coordinator_core::finding_kinds::{DRILL_OVERDUE, RPO_MISSED};
 use coordinator_core::limits::{FINDINGS_PER_SCOPE_MAX, TASK_TTL_MS_DEFAULT};
 use coordinator_core::{
-    Cluster, Command, CreateTask, FindingHandle, FindingScope, MANAGEMENT_LEVEL, PrincipalId,
-    RetentionRule, State, TaskKind, TaskRef,
+    Cluster, Command, CreateTask, FindingHandle, FindingScope, PrincipalId, RetentionRule, State,
+    TaskKind, TaskRef,
 };
 use proto_types::LogTime;
 
@@ -19,9 +19,6 @@ const DRILL_RETRY_MS: u64 = 3_600_000;
 
 /// Returns the commands that are due. They are independent of each other.
 pub(crate) fn due_commands(state: &State, now: LogTime) -> Vec<Command> {
-    if state.level() < MANAGEMENT_LEVEL {
-        return Vec::new();
-    }
     let (mut findings, mut due, mut running) = (Vec::new(), Vec::new(), 0);
     for cluster in state.clusters() {
         let agent = state.principal(&PrincipalId::Agent(cluster.id));
@@ -111,8 +108,7 @@ fn next_drill_step(state: &State, cluster: &Cluster, interval_ms: u64, now: LogT
     let passed = state.drills(&cluster.id).last_passed();
     let is_due = passed.is_none_or(|drill| now.millis_since(drill.recorded) >= interval_ms)
         && runs().all(|(_, task, _)| now.millis_since(task.created) >= DRILL_RETRY_MS);
-    let is_possible = cluster.head.manifest.is_some() && !cluster.has_outdated_agent();
-    if is_due && is_possible { DrillStep::Request } else { DrillStep::Wait }
+    if is_due && cluster.head.manifest.is_some() { DrillStep::Request } else { DrillStep::Wait }
 }
 
 /// Returns the commands after which exactly the `wanted` findings of this module are open.

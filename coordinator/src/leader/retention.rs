@@ -4,16 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use coordinator_core::{
-    Cluster, Command, Outcome, PROTECTION_LEVEL, RaiseFinding, SequenceRange, State,
-};
+use coordinator_core::{Cluster, Command, Outcome, SequenceRange, State};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use proto::ApiError;
 use proto_types::{BundleId, ClusterId, LogTime, Sequence};
 
 use super::read_budget::ReadBudget;
-use crate::raft::{RaftNode, core_request};
+use crate::raft::core_request;
 use crate::service::ServiceContext;
 use crate::telemetry;
 
@@ -23,8 +21,6 @@ const SCAN_INTERVAL_MIN: Duration = Duration::from_secs(2);
 const IDLE_TO_SCAN_RATIO: u32 = 19;
 /// Number of clusters processed concurrently. Commits queue behind their removals.
 const CONCURRENT_CLUSTERS: usize = 4;
-/// The time that an older agent gets to report a loss itself, before the leader does.
-const AGENT_REPORTS_WITHIN_MS: u64 = 5_000;
 /// Number of times that the delay after failed read-backs doubles, up to about a minute.
 const BACKOFF_STEPS_MAX: u32 = 7;
 /// How often the newest backup is read back while it stays the newest, or is in an object store.
@@ -43,8 +39,8 @@ struct ReadBackProgress {
 }
 
 /// The next task for one cluster.
+#[derive(Clone, Copy)]
 enum RetentionTask {
-    Report(Box<RaiseFinding>),
     Prune,
     /// Reads the newest backup back, so that `status` learns of damage long before the next scrub.
     CheckNewest,
@@ -66,10 +62,6 @@ fn next_task(
     progress: ReadBackProgress,
     now: RetentionTimes,
 ) -> Option<RetentionTask> {
-    if let Some((finding, first_loss)) = state.mass_deletion(cluster) {
-        let is_late = now.log.millis_since(first_loss.committed) >= AGENT_REPORTS_WITHIN_MS;
-        return is_late.then_some(RetentionTask::Report(Box::new(finding)));
-    }
     let since_check_ms = now.monotonic_ms.saturating_sub(progress.checked_ms);
     if progress.failures > 0 && since_check_ms < 500 << progress.failures.min(BACKOFF_STEPS_MAX) {
         return None;
@@ -123,18 +115,13 @@ pub(crate) async fn enforce(shared: &ServiceContext) {
     }
 }
 
-/// Below [`PROTECTION_LEVEL`] some coordinator cannot enforce verification, so nothing is pruned.
-fn is_active(raft: &RaftNode, state: &State) -> bool {
-    raft.status().is_leader && state.level() >= PROTECTION_LEVEL && !state.time_is_frozen()
-}
-
 /// Finds the next task of every cluster.
 async fn scan(
     shared: &ServiceContext,
     progress: &mut BTreeMap<ClusterId, ReadBackProgress>,
 ) -> Vec<(ClusterId, RetentionTask)> {
     let state = shared.raft.local().state;
-    if !is_active(&shared.raft, &state) {
+    if !shared.raft.status().is_leader || state.time_is_frozen() {
         return Vec::new();
     }
     let now = times(shared).await;
@@ -175,9 +162,6 @@ struct ClusterWork<'a> {
 impl ClusterWork<'_> {
     async fn run(mut self, task: RetentionTask) -> Self {
         let result = match task {
-            RetentionTask::Report(finding) => {
-                self.shared.raft.propose_here(core_request(None, (*finding).into())).await.map(drop)
-            }
             RetentionTask::Prune => self.prune().await,
             RetentionTask::CheckNewest => self.check_newest().await,
         };

@@ -212,7 +212,7 @@ fn connect_peers(config: &Config, env: &Env) -> Result<Peers, ApiError> {
 /// coordinator was removed from the fleet.
 #[proto::boxed]
 pub async fn require_member(config: &Config, env: &Env) -> Result<(), ApiError> {
-    let answers = startup_checks::query_peers(&connect_peers(config, env)?).await;
+    let answers = connect_peers(config, env)?.query_statuses().await;
     match answers.iter().any(|(_, answer)| answer.removed_caller) {
         true => Err(startup_checks::removed_error(config.node_id)),
         false => Ok(()),
@@ -228,7 +228,7 @@ pub async fn responsive_peers(
 ) -> Result<Vec<ResponsivePeer>, ApiError> {
     let peers = connect_peers(config, env)?;
     peers.set_members(&plan.others);
-    let answers = startup_checks::query_peers(&peers).await.into_iter();
+    let answers = peers.query_statuses().await.into_iter();
     Ok(answers
         .map(|(node, answer)| ResponsivePeer {
             node,

@@ -12,8 +12,8 @@ use coordinator_core::limits::{
     FINDING_TEXT_BYTES_MAX, RECEIVERS_MAX, VERDICT_REASONS_MAX, VERDICTS_PER_COMMAND_MAX,
 };
 use coordinator_core::{
-    ClearFinding, Cluster, Command, FindingHandle, FindingScope, LOSS_LEVEL, NOTIFICATIONS_LEVEL,
-    ObservedVerdict, PrincipalId, RecordVerdicts, SetReceivers, State,
+    ClearFinding, Cluster, Command, FindingHandle, FindingScope, ObservedVerdict, PrincipalId,
+    RecordVerdicts, SetReceivers, State,
 };
 use proto::ApiError;
 use proto_types::verdict::kind::{CRITICAL_FINDING, DATA_LOSS, NO_BACKUP, REVOKED, SOURCE_EMPTIED};
@@ -70,7 +70,7 @@ async fn round(
     let state = raft.local().state;
     let mut commands = Vec::new();
     let is_used = !config.receivers.is_empty() || state.notifications().is_enabled();
-    if is_used && state.fleet().is_some() && state.level() >= NOTIFICATIONS_LEVEL {
+    if is_used && state.fleet().is_some() {
         let state = raft.confirm_leadership().await?.1.state;
         let (aged, now) = raft.state_for_ages(&state);
         let (audit_store, recorded) = (raft.audit_store.clone(), state.clone());
@@ -168,8 +168,7 @@ pub(super) fn changed_verdicts(
             // The end of a revocation must be recorded, or the next one would be no news.
             reasons = evaluate(&fleet_findings).reasons;
         }
-        let hashes = reasons.iter().filter(|_| state.level() >= LOSS_LEVEL);
-        let mut hashes: Vec<u64> = hashes.take(VERDICT_REASONS_MAX).map(hash).collect();
+        let mut hashes: Vec<u64> = reasons.iter().take(VERDICT_REASONS_MAX).map(hash).collect();
         // Each revocation is news, even if no round has seen the previous one end. An earlier
         // release has reported those that are recorded without their generation.
         if hashes == [revoked] && known != [revoked] {

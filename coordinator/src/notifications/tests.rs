@@ -6,9 +6,9 @@ use std::path::Path;
 use coordinator_config::Config;
 use coordinator_config::notifications::{MessageFormat, signing_keys};
 use coordinator_core::{
-    ClearFinding, Command, FindingKey, FindingScope, InitFleet, LOSS_LEVEL, LogContext, Loss,
-    PrincipalId, RaiseFinding, RaiseLevel, RecordDelivery, RecoveryPublicKey, RegisterCluster,
-    Request, RevokeParty, State, Voters, apply,
+    ClearFinding, Command, FindingKey, FindingScope, InitFleet, LogContext, Loss, PrincipalId,
+    RaiseFinding, RaiseLevel, RecordDelivery, RecoveryPublicKey, RegisterCluster, Request,
+    RevokeParty, State, Voters, apply,
 };
 use proto_types::{ClusterId, LogIndex, LogTime, NodeId, Sequence, Severity, SigningPublicKey};
 use serde_json::{Value, json};
@@ -66,7 +66,7 @@ impl TestLeader {
     fn new(clusters: u16) -> Self {
         let (state, tracker) = Default::default();
         let mut leader = Self { config: config(), state, tracker, now: HOUR_MS, is_outage: false };
-        leader.run(Command::RaiseLevel(RaiseLevel { to: LOSS_LEVEL }));
+        leader.run(Command::RaiseLevel(RaiseLevel { to: proto_types::Level::RUNNING }));
         let recovery = RecoveryPublicKey { hpke: [1; 32], signing: [2; 32] };
         let (fleet, name) = (leader.config.fleet.id, "home".to_owned());
         leader.run(Command::InitFleet(InitFleet { fleet, name, recovery }));

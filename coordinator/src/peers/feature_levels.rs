@@ -7,7 +7,8 @@ use proto_types::{Code, Level, NodeId};
 /// The range of feature levels that a node supports. `upgrade.level_max` can lower the maximum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FeatureLevelRange {
-    /// The lowest fleet or peer level that it works with.
+    /// The lowest fleet or peer level that it replicates with. It is not [`Level::RUNNING`], because
+    /// a peer exits if this exceeds its own maximum.
     pub(crate) min: Level,
     /// The highest level that it can apply, decode and serve.
     pub(crate) max: Level,
@@ -61,8 +62,9 @@ impl FeatureLevelRange {
     }
 
     /// Warns if this node lets the fleet rise above level `active`, which locks out older versions.
+    /// The rise to [`Level::RUNNING`] is not optional.
     pub(crate) fn warn_before_rise(self, active: Level) {
-        if active < self.max {
+        if (Level::RUNNING..self.max).contains(&active) {
             tracing::warn!(
                 event = "level_will_rise",
                 "the feature level rises from {active} to {} as soon as every coordinator supports \

@@ -12,11 +12,11 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
-use proto::ApiError;
 use proto::env::Env;
 use proto::fleet_client::channel::{ChannelTimeouts, channel_to_any};
 use proto::tls::{ClientTls, TlsMaterial};
 use proto::v1::peer_client::PeerClient;
+use proto::{ApiError, v1};
 use proto_types::{Code, FleetId, NodeId};
 use tokio::sync::Notify;
 use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
@@ -32,14 +32,19 @@ use coordinator_config::Member;
 const FLEET: &str = "strongroom-fleet";
 const FROM: &str = "strongroom-from-node";
 const TO: &str = "strongroom-to-node";
-/// Metadata key for the supported feature levels, as `min-max`. The first release omits it when
-/// limited to level 1.
+/// Metadata key for the supported feature levels, as `min-max`.
 const LEVELS: &str = "strongroom-levels";
-/// Metadata key for a random ID that changes when the caller restarts. Older releases omit it.
+/// Metadata key for a random ID that changes when the caller restarts.
 const PROCESS: &str = "strongroom-process";
 
 /// Maximum size of a Raft message. A full batch of 4 KiB entries is far smaller.
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
+
+/// A peer that does not report its status within this time is assumed not to be running.
+pub(crate) const PEER_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+/// Number of attempts per peer within the timeout. A busy peer may miss the short connection
+/// deadline.
+const STATUS_ATTEMPTS_MAX: usize = 3;
 
 /// A client for one other coordinator.
 pub(crate) type Peer = PeerClient<InterceptedService<Channel, PeerIdentityInterceptor>>;
@@ -271,7 +276,7 @@ impl Peers {
 
     /// Returns clients for all peers and for the members in the config. After a long downtime, none
     /// of the known peers may be left.
-    pub(crate) fn all_with_seeds(&self) -> impl Iterator<Item = (NodeId, Peer)> + use<> {
+    fn all_with_seeds(&self) -> impl Iterator<Item = (NodeId, Peer)> + use<> {
         let known: BTreeMap<NodeId, Peer> = self.all().collect();
         let seeds = self.inner.seeds.iter();
         let others =
@@ -279,6 +284,23 @@ impl Peers {
         let others: Vec<_> =
             others.map(|(node, member)| (*node, self.inner.client(*node, member))).collect();
         known.into_iter().chain(others)
+    }
+
+    /// Requests the status of every other known coordinator and returns the responses received.
+    pub(crate) async fn query_statuses(&self) -> Vec<(NodeId, v1::GetNodeStatusResponse)> {
+        let asked = self.all_with_seeds().map(|(node, mut peer)| async move {
+            let call = async {
+                for _ in 0..STATUS_ATTEMPTS_MAX {
+                    let answer = peer.get_node_status(v1::GetNodeStatusRequest::default()).await;
+                    if let Ok(answer) = answer {
+                        return Some((node, answer.into_inner()));
+                    }
+                }
+                None
+            };
+            tokio::time::timeout(PEER_STATUS_TIMEOUT, call).await.ok().flatten()
+        });
+        futures::future::join_all(asked).await.into_iter().flatten().collect()
     }
 
     /// Returns the bulk clients of all peers.

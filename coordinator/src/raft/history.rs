@@ -139,7 +139,7 @@ impl LogPrefix {
 }
 
 /// Checks that an entry of the leader and `committed` can be in the same log, where IDs ascend with
-/// the index. This is the only check that works with a leader of an older release.
+/// the index.
 pub(super) fn order_conflict(committed: LogId, entry: LogId) -> Option<Conflict> {
     let is_ordered = entry.cmp(&committed) == entry.index.cmp(&committed.index);
     (!is_ordered).then_some(Conflict::DiffersAt(committed.index))

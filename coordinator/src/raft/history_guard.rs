@@ -65,7 +65,7 @@ impl HistoryGuard {
         let saved = saved.filter(|_| log.bounds().last.is_some());
         let applied = saved.and_then(|bytes| History::decode(&*bytes).ok()).unwrap_or_default();
         Self(Arc::new(Inner {
-            process_id: env.random.next_u64().max(1),
+            process_id: env.random.next_u64(),
             env,
             data_dir,
             log,
@@ -152,8 +152,7 @@ impl HistoryGuard {
             let is_verified = self
                 .verified()
                 .is_some_and(|known| (known.leader, known.process_id) == (leader, process_id));
-            // A leader of an older release sends no process ID and cannot answer a challenge.
-            if conflict.is_none() && !is_verified && process_id != 0 {
+            if conflict.is_none() && !is_verified {
                 let Some(theirs) = handshake.prefix.filter(|it| it.index == committed.index) else {
                     return Ok(Admission::Challenge(committed.index));
                 };

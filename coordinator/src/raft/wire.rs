@@ -33,11 +33,9 @@ struct AppendWire {
 
 #[derive(Message)]
 struct AppendReplyWire {
-    /// 1 success, 2 partial success (never sent), 3 conflict, 4 higher vote.
+    /// 1 success, 3 conflict, 4 higher vote.
     #[prost(uint32, tag = "1")]
     outcome: u32,
-    #[prost(bytes = "vec", optional, tag = "2")]
-    log_id: Option<Vec<u8>>,
     #[prost(bytes = "vec", optional, tag = "3")]
     vote: Option<Vec<u8>>,
 }
@@ -48,10 +46,10 @@ struct VoteWire {
     vote: Vec<u8>,
     #[prost(bytes = "vec", optional, tag = "2")]
     last_log_id: Option<Vec<u8>>,
+    /// Whether `transfer_from` is set. Release 0.5.0 ignores that field otherwise.
     #[prost(bool, tag = "3")]
     leadership_transfer: bool,
-    /// The vote of the leader that the candidate replaces. Releases up to 0.2.0 send only
-    /// `leadership_transfer`, and ignore this field.
+    /// The vote of the leader that the candidate replaces.
     #[prost(bytes = "vec", optional, tag = "4")]
     transfer_from: Option<Vec<u8>>,
 }
@@ -104,11 +102,11 @@ struct SnapshotReplyWire {
     vote: Vec<u8>,
 }
 
-/// Extra fields of an append request or a snapshot header, for the history check. Older releases
-/// ignore them. The tags do not overlap with those of either message.
+/// Extra fields of an append request or a snapshot header, for the history check. The tags do not
+/// overlap with those of either message.
 #[derive(Message)]
 pub(super) struct Handshake {
-    /// Identifies the leader's process. 0 from an older release.
+    /// Identifies the leader's process.
     #[prost(fixed64, tag = "5")]
     pub(super) process_id: u64,
     /// The answer to a challenge.
@@ -119,7 +117,7 @@ pub(super) struct Handshake {
     pub(super) history: Option<History>,
 }
 
-/// Sent instead of an append reply, and only to a leader that sent a [`Handshake`].
+/// Sent instead of an append reply.
 #[derive(Message)]
 struct ChallengeWire {
     /// The follower's commit index.
@@ -211,7 +209,7 @@ pub(super) fn append_reply(message: &AppendResult<C>) -> Vec<u8> {
         Err(AppendError::Conflict { log_id: _, hint: _ }) => (3, None),
         Err(AppendError::HigherVote(vote)) => (4, Some(codec::encode_vote(vote))),
     };
-    pack(&AppendReplyWire { outcome, log_id: None, vote })
+    pack(&AppendReplyWire { outcome, vote })
 }
 
 /// Decodes the reply to `request`, which supplies the log IDs that the reply omits.
@@ -222,7 +220,6 @@ pub(super) fn read_append_reply(
     let wire: AppendReplyWire = unpack(bytes)?;
     match wire.outcome {
         1 => Ok(Ok(request.last_log_id())),
-        2 => Ok(Ok(log_id(wire.log_id)?)),
         3 => {
             let log_id = request.prev_log_id.ok_or_else(malformed)?;
             Ok(Err(AppendError::Conflict { log_id, hint: None }))
@@ -241,18 +238,12 @@ pub(super) fn vote_request(message: &VoteRequest<C>) -> Vec<u8> {
     })
 }
 
-/// Decodes a vote request. An older release does not name the leader that it replaces, so its
-/// leadership transfer applies to `own_vote`, the receiver's current vote.
-pub(super) fn read_vote_request(
-    bytes: &[u8],
-    own_vote: VoteOf<C>,
-) -> Result<VoteRequest<C>, ApiError> {
+pub(super) fn read_vote_request(bytes: &[u8]) -> Result<VoteRequest<C>, ApiError> {
     let wire: VoteWire = unpack(bytes)?;
-    let named = wire.transfer_from.as_deref().map(vote).transpose()?;
     Ok(VoteRequest {
         vote: vote(&wire.vote)?,
         last_log_id: log_id(wire.last_log_id)?,
-        leadership_transfer_from: wire.leadership_transfer.then(|| named.unwrap_or(own_vote)),
+        leadership_transfer_from: wire.transfer_from.as_deref().map(vote).transpose()?,
     })
 }
 

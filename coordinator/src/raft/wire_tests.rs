@@ -67,19 +67,7 @@ fn wire_append_bytes_of_version_1_are_frozen() {
     ] {
         assert_wire_bytes(&reply, append_reply, read_reply, bytes);
     }
-    let partial = hex::decode("01080212080108021001188307").expect("hex");
-    assert_eq!(read_reply(&partial).expect("a partial success"), Ok(Some(id(2, 1, 899))));
     assert!(read_append_reply(&[1, 8, 3], &beat).is_err(), "no entry can conflict");
-}
-
-#[test]
-fn transfer_from_an_older_release_replaces_the_current_leader() {
-    let read = |bytes| {
-        let request = read_vote_request(&hex::decode(bytes).expect("hex"), vote_of(3, 2));
-        request.expect("a vote request").leadership_transfer_from
-    };
-    assert_eq!(read("010a050108041001120801080310021884071801"), Some(vote_of(3, 2)));
-    assert_eq!(read("010a05010804100112080108031002188407"), None);
 }
 
 #[test]
@@ -92,7 +80,7 @@ fn wire_v1_vote_and_transfer_bytes_are_frozen() {
     assert_wire_bytes(
         &ask,
         vote_request,
-        |bytes| read_vote_request(bytes, vote_of(2, 3)),
+        read_vote_request,
         "010a050108041001120801080310021884071801220701080310021801",
     );
     let reply = VoteResponse {

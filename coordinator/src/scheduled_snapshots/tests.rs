@@ -56,7 +56,6 @@ fn default_snapshots_begin_when_the_bucket_is_used() {
     let target = default.scheduled_snapshots(&state).unwrap().to.url.clone();
     assert_eq!(target, "s3://b/snapshots");
     assert!(never.scheduled_snapshots(&state).is_none());
-    assert!(default.scheduled_snapshots(&state.downgraded_for(8).unwrap()).is_none());
 
     let snapshot = SnapshotRow {
         due: LogTime::from_millis(5),

@@ -55,7 +55,7 @@ use crate::bundle_manager::{
     BundleManager, NodeStores, classify_disk_full_exit, maintain_bucket, run_erasures,
     run_housekeeping,
 };
-use crate::initialization::{InitializationBlocker, is_initialized};
+use crate::initialization::{InitializationBlocker, is_initialized, wait_for_running_level};
 use crate::leader::{self, peer_monitor};
 use crate::peers::Peers;
 use crate::peers::external_addresses::ExternalAddresses;
@@ -291,10 +291,8 @@ async fn serve(
         bundle_manager: &bundle_manager,
     };
     // Unlike `select!`, this polls only the tasks that were woken. Some wake for every log entry.
-    let tasks = FuturesUnordered::from_iter([
+    let replica_tasks = FuturesUnordered::from_iter([
         task("the leader monitor stopped", raft.monitor_leader()),
-        task("the housekeeping task stopped", run_housekeeping(bundle_manager.clone())),
-        task("the leader task stopped", leader::lead(&shared)),
         task(
             "the certificate renewal task stopped",
             certificates::maintain_own_certificate(
@@ -325,6 +323,16 @@ async fn serve(
             raft.peer_heartbeat().marks().save_periodically(&env, &data_dir),
         ),
         task("the connection monitor stopped", connections::watch(&raft, connection_limits, &held)),
+        task(
+            "the credentials reload task stopped",
+            bucket_credentials::watch_credentials(&env, followed),
+        ),
+        task("the metrics task stopped", crate::server::gauges::refresh_gauges(&shared, &tls)),
+        task("the ledger flush task stopped", bundle_manager.run_ledger_flusher()),
+    ]);
+    let fleet_tasks = FuturesUnordered::from_iter([
+        task("the housekeeping task stopped", run_housekeeping(&bundle_manager)),
+        task("the leader task stopped", leader::lead(&shared)),
         task("the scrub task stopped", bundle_manager.scrub_periodically(&env, config.scrub)),
         task("the scrub task stopped", bundle_manager.scrub_bucket(config.scrub)),
         task("the bundle migration task stopped", maintain_bucket(&bundle_manager)),
@@ -332,17 +340,12 @@ async fn serve(
             "the object lock task stopped",
             bundle_manager.maintain_locks(config.bucket.as_ref().and_then(|it| it.lock_days)),
         ),
-        task(
-            "the credentials reload task stopped",
-            bucket_credentials::watch_credentials(&env, followed),
-        ),
         task("the key erasure task stopped", run_erasures(&bundle_manager)),
         task("the retention task stopped", crate::leader::retention::enforce(&shared)),
         task(
             "the heartbeat exchange task stopped",
             crate::agents::last_seen::exchange(&env, &raft, &peers, &shared.heartbeats),
         ),
-        task("the metrics task stopped", crate::server::gauges::refresh_gauges(&shared, &tls)),
         task("the notification task stopped", crate::notifications::run(notifier)),
         task("the snapshot scheduler stopped", scheduled_snapshots::run(&shared)),
         task(
@@ -358,6 +361,11 @@ async fn serve(
             audit::record_refusals(&env, &raft, &shared.refusals),
         ),
     ]);
+    // These assume the rules of the running feature level.
+    let fleet_tasks = async {
+        wait_for_running_level(&raft, &peers, &shared.initialization_blocker).await;
+        fleet_tasks.into_future().await
+    };
     let outcome = tokio::select! {
         () = shutdown.cancelled() => Ok("shutdown requested"),
         reason = raft.failed() => Err(fatal(&reason)),
@@ -366,7 +374,8 @@ async fn serve(
         error = startup_checks::wait_until_excluded(config.node_id, levels, &peers, &raft) => Err(error),
         reason = bundle_manager.failed() => Err(fatal(&reason)),
         served = &mut serving_ended => Err(fatal(&format!("the gRPC server stopped: {served:?}"))),
-        (Some(reason), _) = tasks.into_future() => Ok(reason),
+        (Some(reason), _) = replica_tasks.into_future() => Ok(reason),
+        (Some(reason), _) = fleet_tasks => Ok(reason),
     };
     let outcome = outcome.map_err(|error| classify_disk_full_exit(error, &room));
     if let Ok(reason) = outcome {

@@ -9,36 +9,13 @@ use std::time::Duration;
 use proto::{ApiError, v1};
 use proto_types::{Code, NodeId};
 
-use crate::peers::Peers;
 use crate::peers::feature_levels::FeatureLevelRange;
+use crate::peers::{PEER_STATUS_TIMEOUT, Peers};
 use crate::raft::RaftNode;
 use crate::state::divergence::RUNBOOK;
 
-/// A peer that does not respond within this time is assumed not to have started yet.
-const PEER_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
-/// Number of attempts per peer within the timeout. A busy peer may miss the short connection
-/// deadline.
-const ATTEMPTS_MAX: usize = 3;
-
 /// Interval between checks while the node is running.
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
-
-/// Requests the status of every other known coordinator and returns the responses received.
-pub(crate) async fn query_peers(peers: &Peers) -> Vec<(NodeId, v1::GetNodeStatusResponse)> {
-    let asked = peers.all_with_seeds().map(|(node, mut peer)| async move {
-        let call = async {
-            for _ in 0..ATTEMPTS_MAX {
-                let answer = peer.get_node_status(v1::GetNodeStatusRequest::default()).await;
-                if let Ok(answer) = answer {
-                    return Some((node, answer.into_inner()));
-                }
-            }
-            None
-        };
-        tokio::time::timeout(PEER_STATUS_TIMEOUT, call).await.ok().flatten()
-    });
-    futures::future::join_all(asked).await.into_iter().flatten().collect()
-}
 
 /// Returns when another coordinator reports that this node was removed, or that the fleet's feature
 /// level is too high for this version. It polls, because a removed node receives no more messages
@@ -54,7 +31,7 @@ pub(crate) async fn wait_until_excluded(
 ) -> ApiError {
     let mut pauses = [PEER_STATUS_TIMEOUT].into_iter().chain(std::iter::repeat(POLL_INTERVAL));
     loop {
-        let answers = query_peers(peers).await;
+        let answers = peers.query_statuses().await;
         let recoveries = raft.local().state.recovery_count();
         if answers.iter().any(|(_, answer)| reports_removal(answer, recoveries)) {
             return removed_error(this);
@@ -101,7 +78,7 @@ pub(crate) async fn check_empty_data_dir(
     levels: FeatureLevelRange,
     peers: &Peers,
 ) -> Result<(), ApiError> {
-    let answers = query_peers(peers).await;
+    let answers = peers.query_statuses().await;
     check_levels(levels, &answers)?;
     if answers.iter().any(|(_, answer)| answer.removed_caller) {
         return Err(removed_error(this));
@@ -134,7 +111,7 @@ pub(crate) async fn check_not_rolled_back(
     last: u64,
     peers: &Peers,
 ) -> Result<(), ApiError> {
-    let answers = query_peers(peers).await;
+    let answers = peers.query_statuses().await;
     let lost = answers.iter().find(|(_, answer)| answer.caller_log_index > last);
     let Some((other, answer)) = lost else { return Ok(()) };
     Err(ApiError::new(

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use coordinator_core::{
-    ACCESS_LEVEL, AccessSubject, AppendAccessEntry, Cluster, Command, KeyEnvelope, KeyPackage,
-    Outcome, PublishReadKeys, Refusal, RegisterPersonalKey, ShareReadKeys, State,
+    AccessSubject, AppendAccessEntry, Cluster, Command, KeyEnvelope, KeyPackage, Outcome,
+    PublishReadKeys, RegisterPersonalKey, ShareReadKeys, State,
 };
 use proto::identity::Role;
 use proto::v1::access_server::Access;
@@ -22,7 +22,6 @@ use super::request::pagination::{PageSortKey, Paginator};
 use super::request::selection::{self, ClusterFilter};
 use super::{ServiceContext, unexpected, unknown_cluster_error};
 use crate::auth::{access_review, grant_findings};
-use crate::errors::refusal_error;
 
 /// A response ends with the entry that takes the size of its entries over this limit.
 const ENTRIES_BYTES_MAX: usize = 1 << 20;
@@ -94,14 +93,9 @@ fn user_keys(state: &State, now: LogTime) -> Vec<v1::UserKey> {
 }
 
 impl AccessService {
-    /// Returns a state that a quorum has confirmed, or fails if its feature level is too low.
+    /// Returns a state that a quorum has confirmed.
     async fn state(&self) -> Result<Arc<State>, ApiError> {
-        let state = self.0.view(false).await?.state;
-        if state.level() < ACCESS_LEVEL {
-            let refusal = Refusal::LevelTooLow { needed: ACCESS_LEVEL, active: state.level() };
-            return Err(refusal_error(&refusal));
-        }
-        Ok(state)
+        Ok(self.0.view(false).await?.state)
     }
 
     async fn write(&self, id: Option<v1::WriteId>, command: Command) -> Result<(), ApiError> {

@@ -98,7 +98,7 @@ impl CatalogService {
             backup = self.get(&caller, lookup).boxed().await?;
         } else {
             let sequence = Sequence::new(backup.point.as_ref().map_or(0, |backup| backup.sequence));
-            let purpose = convert::purpose(&state, purpose)?;
+            let purpose = convert::purpose(purpose)?;
             let command = OpenReadLease { lease, cluster, sequence, purpose, ttl_ms };
             self.0.write(None, Command::OpenReadLease(command)).boxed().await?;
         }

@@ -248,7 +248,7 @@ impl CatalogService {
             lease: LeaseId::random(&*self.0.env.random),
             cluster: cluster.id,
             sequence: Sequence::new(message.sequence),
-            purpose: convert::purpose(&view.state, message.purpose())?,
+            purpose: convert::purpose(message.purpose())?,
             ttl_ms: message.ttl_ms,
         });
         match self.0.write(message.write_id.as_ref(), command).await? {

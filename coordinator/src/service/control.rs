@@ -76,7 +76,7 @@ impl LocalControl {
         self.0.raft.status().is_leader
     }
 
-    /// Returns the reason why this coordinator cannot initialize the fleet, if there is one.
+    /// Returns the reason why this coordinator cannot serve yet, if there is one.
     pub fn initialization_blocker(&self) -> Option<ApiError> {
         self.0.initialization_blocker.get(&self.0.raft.local().state)
     }

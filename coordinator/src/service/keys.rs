@@ -6,7 +6,7 @@ use coordinator_core::finding_kinds::FLEET_RECORD_OUTDATED;
 use coordinator_core::{
     AcquireEpoch, AgentInstanceId, ApproveLineage, AttestShare, BeginLineage, Cluster, Command,
     FindingHandle, FormerRecoveryKeyRow, KeyOrders, KeysCommand, OpenUpload, OrderKeys, Outcome,
-    RecordKeys, RecoveryPublicKey, ReplaceWraps, RotateRecovery, SNAPSHOT_KEYS_LEVEL, State,
+    RecordKeys, RecoveryPublicKey, ReplaceWraps, RotateRecovery, State,
 };
 use prost::Message;
 use proto::identity::Role;
@@ -61,7 +61,7 @@ pub(super) fn former_recovery_keys(state: &State, config: &Config) -> Vec<v1::Fo
         signature: convert::bytes_of(&row.signature),
         since_ms: row.since.as_millis(),
         finished: row.finished && !is_needed(row),
-        needed_by_snapshot: (state.level() >= SNAPSHOT_KEYS_LEVEL).then(|| is_needed(row)),
+        needed_by_snapshot: Some(is_needed(row)),
     };
     state.former_recovery_keys().map(row).collect()
 }

@@ -26,14 +26,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordinator_core::{
-    AUTOMATION_LEVEL, Actor, AuditSubject, Command, FleetRecord, Outcome, RecordEvent,
-    Request as CoreRequest, State,
+    Actor, AuditSubject, Command, FleetRecord, Outcome, RecordEvent, Request as CoreRequest, State,
 };
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
 use proto::env::Env;
 use proto::{ApiError, v1};
-use proto_types::{ClusterId, Code, Level, NodeId};
+use proto_types::{ClusterId, Code, NodeId};
 use storage::snapshots::SnapshotStore;
 use tokio::sync::Semaphore;
 use tokio_stream::wrappers::ReceiverStream;
@@ -207,13 +206,6 @@ impl ServiceContext {
         initialization::wait_until_initialized(&self.raft, authority, blocker).await
     }
 
-    /// Returns whether the fleet has reached a feature level. A node that is catching up may not
-    /// know that yet, so a quorum must confirm that it has not.
-    async fn has_level(&self, level: Level) -> Result<bool, ApiError> {
-        Ok(self.raft.local().state.level() >= level
-            || self.view(false).await?.state.level() >= level)
-    }
-
     fn read_info(&self, view: &AppliedStateView, stale: bool) -> v1::ReadInfo {
         v1::ReadInfo {
             stale,
@@ -231,10 +223,7 @@ impl ServiceContext {
     ) -> Result<Outcome, ApiError> {
         if let Some(session) = write_id.map(request::convert::write_id).transpose()? {
             let mut request = core_request(Some(session), command);
-
-            if self.raft.local().state.level() >= AUTOMATION_LEVEL {
-                request.digest = request::user_call::digest();
-            }
+            request.digest = request::user_call::digest();
             return self.propose_checked(request).await;
         }
         let mut acquired = self.sessions.acquire(&*self.env.random);
@@ -285,10 +274,6 @@ impl ServiceContext {
     /// Records an audit event for an action that has no command of its own. Call it before the
     /// action, so that no action goes unrecorded.
     async fn record_event(&self, action: &str, subject: AuditSubject) -> Result<(), ApiError> {
-        // The audit log does not exist below this feature level.
-        if !self.has_level(Level::new(2)).await? {
-            return Ok(());
-        }
         let event =
             RecordEvent { action: action.to_owned(), subject, refusal: String::new(), count: 1 };
         let command = Command::RecordEvent(Box::new(event));

@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 use coordinator_core::finding_kinds::RESTORED;
 use coordinator_core::{
     AbandonRestore, BeginRestore, BundleRow, Command, FindingHandle, FindingScope, FinishRecovery,
-    FinishRestore, Outcome, RECOVERY_LEVEL, RestorePiece, SnapshotRestoreRow as RestoreRow, limits,
+    FinishRestore, Outcome, RestorePiece, SnapshotRestoreRow as RestoreRow, limits,
 };
 use futures::stream::FuturesOrdered;
 use futures::{FutureExt, StreamExt, TryStreamExt};
@@ -39,10 +39,6 @@ const HEADERS_MAX: usize = 256;
 /// Added to the finding `restored` if the restore has not claimed the bucket.
 const UNFENCED_WARNING: &str = "The restore could not claim the bucket, so the old coordinators \
                                 are not fenced: make sure that they stay off";
-/// Added after that warning if the move to the disks will finish without an admin.
-const EMPTIED_WARNING: &str = ". Below feature level 11, this fleet deletes the backups from the bucket \
-                               once its disks have them. To keep them there, run `strongroom fleet \
-                               bundles --to bucket`";
 
 pub(crate) struct RestoreService(pub(crate) ServiceContext);
 
@@ -202,19 +198,6 @@ impl RestoreService {
         })
     }
 
-    /// Checks that this fleet may take over the bucket.
-    async fn require_claiming(&self) -> Result<(), ApiError> {
-        if !self.0.has_level(RECOVERY_LEVEL).await? {
-            let text = format!(
-                "cannot take over the bucket below feature level {}; upgrade every coordinator, and \
-                 remove any limit in [upgrade]",
-                RECOVERY_LEVEL.get()
-            );
-            return Err(ApiError::new(Code::LevelTooLow, text));
-        }
-        Ok(())
-    }
-
     /// Streams every record of the bucket catalog, after claiming the bucket if the request asks for
     /// that. A bucket error ends the stream.
     async fn read_catalog(
@@ -228,7 +211,6 @@ impl RestoreService {
             return Err(ApiError::new(Code::InvalidConfig, text));
         }
         if let Some(after) = request.into_inner().claim_after {
-            self.require_claiming().await?;
             // A late retry must not fence the fleet that it has recovered.
             let state = self.0.view(false).await?.state;
             let is_restored = state.fleet().is_some_and(|fleet| fleet.generation > 0);
@@ -286,10 +268,7 @@ impl RestoreService {
     ) -> Result<Command, ApiError> {
         let (shared, bundle_manager) = (&self.0, &self.0.bundle_manager);
         let unclaimed = Command::FinishRestore(FinishRestore { restore });
-        if keep_in_bucket {
-            self.require_claiming().await?;
-        } else if bundle_manager.bucket_url().is_none() || !shared.has_level(RECOVERY_LEVEL).await?
-        {
+        if !keep_in_bucket && bundle_manager.bucket_url().is_none() {
             return Ok(unclaimed);
         }
         let state = shared.view(false).await?.state;
@@ -344,17 +323,15 @@ impl RestoreService {
     async fn warn_if_unfenced(&self, generation: u32) {
         let state = self.0.raft.local().state;
         let is_unclaimed = state.location().changed.get() != 0 && state.location().name_base == 0;
-        if !is_unclaimed || state.level() < RECOVERY_LEVEL {
+        if !is_unclaimed {
             return;
         }
-        let empties = state.is_left_in_bucket() && !state.is_leaving_bucket_unasked();
-        let warning = format!("{UNFENCED_WARNING}{}", if empties { EMPTIED_WARNING } else { "" });
-        tracing::warn!("{warning}");
+        tracing::warn!("{UNFENCED_WARNING}");
         let finding = FindingHandle::new(&RESTORED, FindingScope::Fleet, generation);
         let open = finding.open_finding(&state).filter(|it| !it.message.contains(UNFENCED_WARNING));
         let Some(open) = open else { return };
         // The stored text is kept, because it records the snapshot's time.
-        let raise = finding.raise(format!("{}. {warning}", open.message));
+        let raise = finding.raise(format!("{}. {UNFENCED_WARNING}", open.message));
         let raise = raise.with_remedy(open.remedy.as_str());
         if let Err(error) = self.0.propose_checked(core_request(None, raise.into())).await {
             tracing::warn!(%error, "cannot record a finding");

@@ -2,8 +2,8 @@
 
 use coordinator_core::limits::{SELECTOR_BYTES_MAX, TASK_TTL_MS_DEFAULT};
 use coordinator_core::{
-    Cluster, Command, CreateTask, MANAGEMENT_LEVEL, Outcome, RecordDrill, Refusal, State, Task,
-    TaskKind, TaskRef, TaskRun, TaskRunState, UpdateTask,
+    Cluster, Command, CreateTask, Outcome, RecordDrill, Refusal, State, Task, TaskKind, TaskRef,
+    TaskRun, TaskRunState, UpdateTask,
 };
 use proto::identity::{Principal, Role};
 use proto::v1::tasks_server::Tasks;
@@ -253,10 +253,6 @@ impl TasksService {
         let message = request.get_ref();
         let view = self.0.view(message.stale).await?;
         let state = &view.state;
-        if state.level() < MANAGEMENT_LEVEL {
-            let active = state.level();
-            return Err(refusal_error(&Refusal::LevelTooLow { needed: MANAGEMENT_LEVEL, active }));
-        }
         let filter = ClusterFilter::of(state, &message.cluster, &message.selector)?;
         let rows = filter.clusters(state).map(|row| (PageSortKey::default().text(&row.name), row));
         let since = LogTime::from_millis(message.since_ms);

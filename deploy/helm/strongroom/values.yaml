@@ -93,7 +93,7 @@ sso: {}
   # ca: {secretName: sso-ca, key: ca.crt}
 
 upgrade:
-  # Caps the feature level. Set it to the current level before an upgrade, so that `helm rollback` remains possible,
+  # Caps the feature level, at 11 or above. Set it to the current level before an upgrade, so that `helm rollback` remains possible,
   # and remove it afterward. See docs/operations/upgrade.md.
   levelMax: null
   # Refuses an upgrade or rollback that would cost the quorum because a pod is down. Requires rbac.create.

@@ -104,7 +104,7 @@ mod tests {
     fn invalid_settings_are_reported_by_key() {
         let check = |settings| validate(&serde_json::from_value(settings).unwrap());
         assert_eq!(check(json!({})), Ok(()));
-        assert_eq!(check(json!({"upgrade": {"level_max": 7}})), Ok(()));
+        assert_eq!(check(json!({"upgrade": {"level_max": 11}})), Ok(()));
         for (settings, key) in [
             (json!({"raft": {"heartbeat_ms": "fast"}}), "raft.heartbeat_ms: "),
             (json!({"limits": {"upload_max": 1}}), "limits.upload_max: "),

@@ -28,7 +28,7 @@ pub struct CommitBackup {
     pub items: u64,
     /// Total plaintext size of the items.
     pub logical_bytes: u64,
-    /// `None` below [`crate::MANAGEMENT_LEVEL`], and if it would be the default.
+    /// `None` below `MANAGEMENT_LEVEL`, and if it would be the default.
     pub origin: Option<CommitOrigin>,
 }
 

@@ -26,11 +26,6 @@ impl RaiseFinding {
     pub fn with_remedy(self, remedy: impl Into<String>) -> Self {
         Self { remedy: remedy.into(), ..self }
     }
-
-    /// Sets the backups that the finding holds while it is open.
-    pub(crate) fn holding(self, held: Vec<Sequence>) -> Self {
-        Self { held, ..self }
-    }
 }
 
 /// See [`crate::Command::ClearFinding`].

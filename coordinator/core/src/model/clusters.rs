@@ -6,7 +6,7 @@ use std::fmt;
 use proto_types::{BundleId, ClusterId, Epoch, Level, LogTime, Sequence, SigningPublicKey};
 
 use super::retention::SequenceRange;
-use crate::levels::{MANAGEMENT_LEVEL, PROTECTION_LEVEL};
+use crate::levels::MANAGEMENT_LEVEL;
 use crate::limits::{AGENT_VERSION_BYTES_MAX, KUBE_SYSTEM_UID_BYTES_MAX};
 
 /// An ID that an agent generates at startup, which distinguishes agent instances of one cluster.
@@ -106,11 +106,6 @@ impl Cluster {
     /// Whether the cluster has an agent that is too old to follow schedules and run tasks.
     pub fn has_outdated_agent(&self) -> bool {
         self.instance.is_some() && self.agent.as_ref().is_none_or(|it| it.level < MANAGEMENT_LEVEL)
-    }
-
-    /// Whether the cluster's agent detects mass deletion and mass overwrite.
-    pub fn agent_detects_loss(&self) -> bool {
-        self.agent.as_ref().is_some_and(|agent| agent.level >= PROTECTION_LEVEL)
     }
 }
 

@@ -3,10 +3,6 @@
 //! A finding holds the backups that it names for as long as it is open. Independently of any agent,
 //! the item counts show when a cluster shrinks, so the largest recent backup is kept as well.
 
-use proto_types::{BackupId, count};
-
-use crate::command::{FindingHandle, RaiseFinding};
-use crate::finding_kinds::CLUSTER_MASS_DELETION;
 use crate::levels::PROTECTION_LEVEL;
 use crate::model::{BackupRow, Cluster};
 use crate::state::State;
@@ -22,11 +18,6 @@ fn size(backup: &BackupRow) -> u64 {
 /// Whether everything is gone, or at least a tenth and three items.
 fn has_shrunk(before: u64, now: u64) -> bool {
     now < before && (now == 0 || before - now >= before.div_ceil(10).max(3))
-}
-
-/// Whether everything is gone, or more than half and at least five items.
-fn is_mass_deletion(before: u64, now: u64) -> bool {
-    now < before && (now == 0 || before - now > now.max(4))
 }
 
 impl State {
@@ -45,35 +36,5 @@ impl State {
             .take_while(|backup| window_end.millis_since(backup.committed) <= SHRINK_WINDOW_MS);
         let largest = recent.reduce(|a, b| if size(b) > size(a) { b } else { a })?;
         has_shrunk(size(largest), size(newest)).then_some(largest)
-    }
-
-    /// The finding to raise when a cluster has lost most of its items and its agent is too old to
-    /// detect that reliably, together with the first backup that shows the loss.
-    pub fn mass_deletion(&self, cluster: &Cluster) -> Option<(RaiseFinding, &BackupRow)> {
-        if cluster.agent_detects_loss() {
-            return None;
-        }
-        let (largest, newest) =
-            (self.last_before_shrinking(cluster)?, self.newest_backup(&cluster.id)?);
-        let is_loss = |backup: &&BackupRow| is_mass_deletion(size(largest), size(backup));
-        let newest_first = || self.backups(&cluster.id).rev();
-        let first_loss = newest_first().take_while(is_loss).last()?;
-        let last_good = newest_first().find(|backup| !is_loss(backup))?;
-        let is_held = |backup: &BackupRow| {
-            self.finding_holds(&cluster.id).any(|(sequence, ..)| sequence == backup.sequence)
-        };
-        let topic = FindingHandle::of_cluster(&CLUSTER_MASS_DELETION, cluster.id);
-        if topic.open_finding(self).is_some() || (is_held(largest) && is_held(last_good)) {
-            return None;
-        }
-        let message = format!(
-            "the newest backup has {}, but {} had {}; that backup is held",
-            count(size(newest), "item"),
-            BackupId::new(&cluster.name, largest.sequence),
-            size(largest),
-        );
-        let mut held = vec![largest.sequence, last_good.sequence];
-        held.dedup();
-        Some((topic.raise(message).holding(held), first_loss))
     }
 }

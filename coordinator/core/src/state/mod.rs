@@ -6,7 +6,6 @@
 
 pub(crate) mod access;
 pub(crate) mod bucket;
-pub(crate) mod downgrade;
 mod members;
 pub(crate) mod preconditions;
 pub(crate) mod protection;
@@ -217,10 +216,5 @@ impl State {
     /// Returns the cause and start of the time freeze, if there is one.
     pub fn freeze(&self) -> Option<&TimeFreeze> {
         self.freeze.as_deref()
-    }
-
-    /// Returns whether the feature level supports freezing time.
-    pub fn can_freeze_time(&self) -> bool {
-        self.level >= Level::new(2)
     }
 }

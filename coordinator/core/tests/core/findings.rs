@@ -129,7 +129,6 @@ fn accepted_warning_stays_closed_while_its_cause_lasts() {
         admin(&mut world, "ann", handle.clear());
         let reopened = round_trip(&world.state);
         assert_eq!(is_raised(&reopened), level == 8);
-        assert!(is_raised(&world.state.downgraded_for(8).unwrap()));
 
         if let Some(command) = handle.reconcile(&world.state, None) {
             world.ok(command);

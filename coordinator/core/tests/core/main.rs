@@ -9,6 +9,7 @@ mod clusters;
 mod encoding;
 mod findings;
 mod fleet;
+mod levels;
 mod notifications;
 mod random;
 mod recovery;

@@ -1,13 +1,13 @@
 //! Tests for the queue of notification events.
 
 use coordinator_core::{
-    ClearFinding, Command, FindingKey, FindingScope, NOTIFICATIONS_LEVEL, NotificationQueue,
-    NotificationType, ObservedVerdict, RaiseFinding, RaiseLevel, RecordDelivery, RecordVerdicts,
-    SetReceivers,
+    ClearFinding, Command, FindingKey, FindingScope, NotificationQueue, NotificationType,
+    ObservedVerdict, RaiseFinding, RaiseLevel, RecordDelivery, RecordVerdicts, SetReceivers,
 };
 use proto_types::Severity;
 
 use crate::encoding::fixtures::{round_trip, state_bytes};
+use crate::levels::NOTIFICATIONS_LEVEL;
 use crate::recovery::restore::{begin, finish, restored, send};
 use crate::scenario::{CoreTestWorld, cluster, init_fleet, lease, nodes};
 
@@ -73,8 +73,6 @@ fn events_stay_until_every_receiver_has_them() {
     ];
     assert_eq!(queued(&world), all);
     assert!(round_trip(&world.state) == world.state);
-    let old = world.state.downgraded_for(8).unwrap();
-    assert_eq!(old.notifications(), &NotificationQueue::default());
 
     // Another leader cannot change a message that may already have been sent.
     world.now_ms += 10;

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use coordinator_core::{
     AcquireEpoch, Actor, AnnounceObject, ApplyResult, AuditSender, BundleLocation, ClearFinding,
     Command, EndReadLease, EndUpload, Event, ExpireLeases, ExpireSessions, FindingKey,
-    FindingScope, LogContext, MANAGEMENT_LEVEL, Outcome, RETENTION_LEVEL, RaiseFinding, RaiseLevel,
-    RecordHolders, RecordObjects, RemoveBackups, RenewLease, Request, RetentionRule, SequenceRange,
+    FindingScope, LogContext, Outcome, RETENTION_LEVEL, RaiseFinding, RaiseLevel, RecordHolders,
+    RecordObjects, RemoveBackups, RenewLease, Request, RetentionRule, SequenceRange,
     SetBundleLocation, State, TaskKind, TaskRef, UploadEnd, apply, codec, majority,
 };
 use proptest::prelude::{
@@ -21,6 +21,7 @@ use proto_types::{
 
 use crate::clusters::drills::{drill, signed};
 use crate::clusters::tasks::{agent_at, requested, schedules, task_of, update};
+use crate::levels::MANAGEMENT_LEVEL;
 use crate::retention::pruning::{everywhere, set};
 use crate::scenario::{
     CommitDraft, CoreTestWorld, HOUR_MS, cluster, dek, instance, lease, open_read, open_upload,

@@ -7,8 +7,7 @@
 use std::collections::BTreeMap;
 
 use coordinator_core::{
-    ACCESS_CATALOG_LEVEL, ACCESS_DIRECTORY, AccessRecord, AccessRecordName, AccessSubject,
-    BundleLocation, State,
+    ACCESS_DIRECTORY, AccessRecord, AccessRecordName, AccessSubject, BundleLocation, State,
 };
 use futures::StreamExt;
 use proto::ApiError;
@@ -65,12 +64,9 @@ pub(crate) async fn maintain(bundle_manager: &BundleManager) {
     }
 }
 
-/// Returns the records that the bucket must have, which are none once the bundles have left it, or
-/// if a rollback has lowered the feature level.
+/// Returns the records that the bucket must have, which are none once the bundles have left it.
 fn wanted_records(state: &State) -> AccessRecords {
-    match state.level() >= ACCESS_CATALOG_LEVEL
-        && (is_in_bucket(state) || !state.location().settled)
-    {
+    match is_in_bucket(state) || !state.location().settled {
         true => AccessRecord::all(state),
         false => AccessRecords::new(),
     }
@@ -154,7 +150,7 @@ impl BundleManager {
     /// leader retries.
     pub(crate) async fn write_access_record(&self, subject: AccessSubject) {
         let state = self.inner.raft.local().state;
-        if !is_in_bucket(&state) || state.level() < ACCESS_CATALOG_LEVEL {
+        if !is_in_bucket(&state) {
             return;
         }
         let writing = async {

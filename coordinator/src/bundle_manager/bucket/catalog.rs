@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use coordinator_core::finding_kinds::CATALOG_BEHIND;
 use coordinator_core::{
-    BUCKET_CHECKS_LEVEL, BackupRow, BundleLocation, CATALOG_LEVEL, CatalogRecord, FindingHandle,
-    RecordExtent, RecordName, State, limits,
+    BackupRow, BundleLocation, CatalogRecord, FindingHandle, RecordExtent, RecordName, State,
+    limits,
 };
 use futures::StreamExt;
 use proto::ApiError;
@@ -44,7 +44,7 @@ impl BundleManager {
     /// only raises a finding, which makes the leader retry.
     pub(crate) async fn write_head_record(&self, view: &AppliedStateView, cluster: ClusterId) {
         let (state, index) = (view.state.clone(), view.applied);
-        if state.location().to != BundleLocation::Bucket || state.level() < CATALOG_LEVEL {
+        if state.location().to != BundleLocation::Bucket {
             return;
         }
         let writing = self.blocking("write-head-record", move |inner| {
@@ -93,8 +93,7 @@ impl BundleManager {
         let state = self.inner.raft.local().state;
         let finding = FindingHandle::of_cluster(&CATALOG_BEHIND, cluster);
         let due = finding.raise_as(Severity::Info, behind_message(cause));
-        let command = finding.reconcile(&state, Some(due));
-        if let Some(command) = command.filter(|_| state.level() >= BUCKET_CHECKS_LEVEL) {
+        if let Some(command) = finding.reconcile(&state, Some(due)) {
             self.record_finding(command).await;
         }
     }
@@ -102,9 +101,6 @@ impl BundleManager {
     /// Writes a full record of every cluster. A move to the bucket needs them before it finishes,
     /// because a recovery finds neither the earlier backups nor their new objects without them.
     pub(crate) async fn write_full_records(&self, view: &AppliedStateView) -> Result<(), ApiError> {
-        if view.state.level() < CATALOG_LEVEL {
-            return Ok(());
-        }
         self.confirm_not_superseded().await?;
         let clusters: Vec<ClusterId> = view.state.clusters().map(|cluster| cluster.id).collect();
         let writes = clusters.into_iter().map(|id| {

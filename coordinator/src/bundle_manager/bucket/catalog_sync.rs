@@ -8,8 +8,8 @@ use std::sync::atomic::Ordering;
 
 use coordinator_core::finding_kinds::{BUCKET_UNREACHABLE, CATALOG_BEHIND};
 use coordinator_core::{
-    BUCKET_CHECKS_LEVEL, BackupRow, BundleLocation, CATALOG_LEVEL, Cluster, FindingHandle,
-    FindingScope, PrincipalId, RECOVERY_LEVEL, RecordExtent, RecordName, State,
+    BackupRow, BundleLocation, Cluster, FindingHandle, FindingScope, PrincipalId, RecordExtent,
+    RecordName, State,
 };
 use futures::StreamExt;
 use proto::ApiError;
@@ -125,7 +125,7 @@ pub(crate) async fn maintain(bundle_manager: &BundleManager) {
             sync = CatalogSync::default();
             continue;
         }
-        let is_written = state.level() >= CATALOG_LEVEL && was_used && location.settled;
+        let is_written = was_used && location.settled;
         let generation = state.fleet().map_or(0, |fleet| fleet.generation);
         let phase =
             (generation, location.changed.get(), is_written, state.keeps_earlier_generations());
@@ -176,7 +176,7 @@ impl CatalogSync {
         error: Option<&ApiError>,
     ) {
         let now_ms = bundle_manager.inner.env.clock.elapsed_millis();
-        for cluster in state.clusters().filter(|_| state.level() >= BUCKET_CHECKS_LEVEL) {
+        for cluster in state.clusters() {
             let finding = FindingHandle::of_cluster(&CATALOG_BEHIND, cluster.id);
             let open = finding.open_finding(state).map(|it| it.severity);
             let command = match (self.behind.get(&cluster.id), error) {
@@ -216,8 +216,7 @@ impl CatalogSync {
                 self.behind.entry(cluster.id).or_insert(now_ms);
             }
         }
-        // An older coordinator does not report a head record that it fails to write.
-        let keeps_heads = state.level() >= BUCKET_CHECKS_LEVEL && !inner.is_directory();
+        let keeps_heads = !inner.is_directory();
         let written = self.written.clone();
         let current = bundle_manager.blocking("fingerprint-clusters", move |_| {
             let of = |cluster: &Cluster| match written.get(&cluster.id) {
@@ -374,7 +373,6 @@ impl BundleManager {
         let outage = FindingHandle::of_node(&BUCKET_UNREACHABLE, self.inner.this);
         let finding = FindingHandle::of_fleet(&BUCKET_UNREACHABLE);
         let is_unreported = error.is_some()
-            && state.level() >= RECOVERY_LEVEL
             && state.location().to == BundleLocation::Bucket
             && outage.open_finding(&state).is_none()
             && state.objects_to_delete().next().is_some();

@@ -10,8 +10,7 @@ use std::time::Duration;
 
 use coordinator_core::finding_kinds::FLEET_SUPERSEDED;
 use coordinator_core::{
-    BundleLocation, CLAIMS_DIRECTORY, FindingHandle, RECOVERY_LEVEL, State, claim_name, limits,
-    newest_claim,
+    BundleLocation, CLAIMS_DIRECTORY, FindingHandle, State, claim_name, limits, newest_claim,
 };
 use proto::ApiError;
 use proto_types::{Code, LeaseId, LogTime, Sha256};
@@ -233,11 +232,8 @@ impl BundleManager {
         }
     }
 
-    /// Like [`Self::confirm_not_superseded`], but with a timeout, and only from feature level 9.
+    /// Like [`Self::confirm_not_superseded`], but with a timeout.
     pub(crate) async fn confirm_commit_allowed(&self) -> Result<(), ApiError> {
-        if self.inner.raft.local().state.level() < RECOVERY_LEVEL {
-            return Ok(());
-        }
         let checking = tokio::time::timeout(COMMIT_CHECK_TIMEOUT, self.confirm_not_superseded());
         checking.await.unwrap_or_else(|_| {
             let message = "cannot confirm the backup: the coordinators' bucket did not respond in \

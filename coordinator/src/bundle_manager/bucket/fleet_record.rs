@@ -10,9 +10,8 @@ use std::sync::atomic::Ordering;
 
 use coordinator_core::finding_kinds::FLEET_RECORD_OUTDATED;
 use coordinator_core::{
-    BUCKET_CHECKS_LEVEL, BundleLocation, FLEET_RECORD_DIRECTORY, FLEET_RECORD_INTERVAL_MS,
-    FindingHandle, FleetRecord, FleetRecordName, RECOVERY_LEVEL, RaiseFinding, RecordedMember,
-    State, limits,
+    BundleLocation, FLEET_RECORD_DIRECTORY, FLEET_RECORD_INTERVAL_MS, FindingHandle, FleetRecord,
+    FleetRecordName, RaiseFinding, RecordedMember, State, limits,
 };
 use proto::ApiError;
 use proto::messages::record_signature::{self, SignedRecord};
@@ -113,7 +112,7 @@ impl BundleManager {
     pub(crate) fn has_fleet_record(&self, state: &State) -> bool {
         let location = state.location();
         let is_leaving = !location.settled && self.inner.bucket.is_some();
-        state.level() >= RECOVERY_LEVEL && (location.to == BundleLocation::Bucket || is_leaving)
+        location.to == BundleLocation::Bucket || is_leaving
     }
 
     /// Writes a record with the changes up to `index`. They are committed already, so a failure only
@@ -170,7 +169,7 @@ impl BundleManager {
         let has_left =
             location.changed.get() != 0 && location.to == BundleLocation::Disks && location.settled;
         // Backups that only the catalog lists need the record too.
-        if !has_left || state.level() < RECOVERY_LEVEL || !self.knows_whole_catalog(state) {
+        if !has_left || !self.knows_whole_catalog(state) {
             return Ok(false);
         }
         let generation = generation_of(state);
@@ -256,8 +255,7 @@ fn write(
             address: member.address.clone(),
         });
         // Log time also orders the states, and keeps this record ahead of deleted ones that are put back.
-        let least =
-            if state.level() >= BUCKET_CHECKS_LEVEL { state.log_time().as_millis() } else { 0 };
+        let least = state.log_time().as_millis();
         let serial = highest.map_or(1, |name| name.serial.saturating_add(1)).max(least);
         let record = FleetRecord::of(state, serial, now, members.collect())
             .ok_or_else(|| ApiError::new(Code::Unavailable, "the fleet is not initialized yet"))?;

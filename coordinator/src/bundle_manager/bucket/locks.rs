@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use coordinator_core::finding_kinds::{BUCKET_LOCK_FAILING, BUCKET_LOCK_WEAK};
 use coordinator_core::{
-    BUCKET_CHECKS_LEVEL, BundleLocation, CLAIMS_DIRECTORY, Command, FindingHandle, RecordLocks,
-    State,
+    BundleLocation, CLAIMS_DIRECTORY, Command, FindingHandle, RecordLocks, State,
 };
 use coordinator_snapshot::AuditObjectName;
 use proto::ApiError;
@@ -161,7 +160,6 @@ impl BundleManager {
             // A lock with a wrong date could never be shortened (invariant T1).
             if !self.inner.raft.status().is_leader
                 || state.time_is_frozen()
-                || state.level() < BUCKET_CHECKS_LEVEL
                 || self.require_not_superseded().is_err()
             {
                 (timer.due_ms, pass) = (0, LockPass::default());

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use coordinator_core::finding_kinds::{BUCKET_DIFFERS, BUCKET_OVERWRITES, BUCKET_UNREACHABLE};
 use coordinator_core::{
-    BUCKET_CHECKS_LEVEL, BundleLocation, Command, FindingHandle, Outcome, RECOVERY_LEVEL,
-    RecordObjects, SetBundleLocation, State, Voters,
+    BundleLocation, Command, FindingHandle, Outcome, RecordObjects, SetBundleLocation, State,
+    Voters,
 };
 use futures::StreamExt;
 use proto::ApiError;
@@ -236,7 +236,7 @@ impl BundleManager {
         // A recovery must not find a record that needs these objects (invariant B7).
         let cataloged = self.inner.cataloged_index.load(Ordering::SeqCst);
         let recorded = self.inner.recorded_index.load(Ordering::SeqCst);
-        if view.state.level() >= RECOVERY_LEVEL && cataloged.min(recorded) < released.index {
+        if cataloged.min(recorded) < released.index {
             return Ok(0);
         }
         // Backups that only the catalog lists may need these objects.
@@ -395,10 +395,7 @@ impl BundleManager {
     /// Raises or clears `bucket-overwrites`. Returns whether the result is known and recorded.
     async fn check_conditional_writes(&self) -> bool {
         let state = self.inner.raft.local().state;
-        if state.level() < BUCKET_CHECKS_LEVEL
-            || state.fleet().is_none()
-            || self.require_not_superseded().is_err()
-        {
+        if state.fleet().is_none() || self.require_not_superseded().is_err() {
             return false;
         }
         let checking = self.blocking("check-conditional-writes", |inner| {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use coordinator_core::limits::RECORDED_HOLDERS_MAX;
-use coordinator_core::{BundleRow, Command, RecordReadability, UNREADABLE_LEVEL};
+use coordinator_core::{BundleRow, Command, RecordReadability};
 use proto::ApiError;
 use proto_types::{BundleId, Code, LogIndex, lock};
 use storage::bundles::BundleError;
@@ -122,9 +122,6 @@ impl BundleManager {
             let results: Vec<_> = results.into_iter().take(RECORDED_HOLDERS_MAX).collect();
             if results.is_empty() {
                 return Ok(());
-            }
-            if self.inner.raft.local().state.level() < UNREADABLE_LEVEL {
-                return Err(ApiError::new(Code::LevelTooLow, "a coordinator is not upgraded yet"));
             }
             let select = |wanted: bool| -> Vec<BundleId> {
                 results.iter().filter(|(_, it)| *it == wanted).map(|(id, _)| *id).collect()

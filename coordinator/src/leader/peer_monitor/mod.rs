@@ -21,8 +21,10 @@ use proto::{ApiError, v1};
 use proto_types::{Code, Level, NodeId};
 use storage::raft::log_marks::AcknowledgedMark;
 
+use crate::initialization::has_running_level;
 use crate::peers::Peers;
 use crate::peers::external_addresses::ExternalAddresses;
+use crate::peers::heartbeat::levels::{LowLevelStep, low_level_step};
 use crate::peers::heartbeat::log_clock::{self, ClockRoundResult, LogTimeEstimate};
 use crate::peers::heartbeat::{PeerHeartbeatResponse, RESPONSE_MAX_AGE_MS};
 use crate::raft::{RaftNode, core_request};
@@ -41,6 +43,10 @@ const HEARTBEAT_INTERVAL_MS: u64 = 1000;
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Timeout for a member's response. The next round asks again.
 const DEADLINE: Duration = Duration::from_millis(800);
+
+/// How long a member must be silent before the level rises to [`Level::RUNNING`] without it. That
+/// locks out an older release, which may only be restarting.
+const RESTART_MS_MAX: u64 = 30_000;
 
 /// Offset from log time at which a clock counts as skewed.
 const SKEW_MS: u64 = 10_000;
@@ -140,9 +146,14 @@ impl PeerHeartbeatLoop<'_> {
         let verdict = peer_heartbeat.evaluate_clocks(&self.raft.membership().voters, &view);
         peer_heartbeat.complete_round();
         telemetry::leader_metrics(&self.raft.leader_stats(), &self.clock_offsets());
+        if let Err(error) = self.raise_level(&view, &members, &silent).await {
+            tracing::debug!(%error, "cannot raise the feature level; will retry");
+        }
+        if !has_running_level(&self.raft.local().state) {
+            return;
+        }
         // Each step may fail if leadership is lost. The next leader then performs it.
         for result in [
-            self.raise_level(&view, &members).await,
             self.check_rollbacks(&view, &before, &silent).await,
             self.check_log_time(&view, verdict).await,
             self.update_jump().await,
@@ -315,23 +326,46 @@ impl PeerHeartbeatLoop<'_> {
         &self,
         view: &AppliedStateView,
         members: &BTreeSet<NodeId>,
+        silent: &BTreeMap<NodeId, String>,
     ) -> Result<(), ApiError> {
-        let active = view.state.level();
-        let wanted = Level::new(active.get().saturating_add(1));
-        if wanted > self.raft.peer_heartbeat().levels().max {
-            return Ok(());
-        }
-        match self.raft.peer_heartbeat().supported(members, wanted) {
-            Ok(to) => {
-                self.propose(Command::RaiseLevel(RaiseLevel { to })).await?;
-                tracing::info!(event = "level_raised", from = active.get(), to = to.get());
-                Ok(())
+        let (active, peer_heartbeat) = (view.state.level(), self.raft.peer_heartbeat());
+        let to = if has_running_level(&view.state) {
+            let wanted = Level::new(active.get().saturating_add(1));
+            let Ok(to) = peer_heartbeat.supported(members, wanted) else { return Ok(()) };
+            to
+        } else {
+            let (voters, now_ms) = (self.raft.membership().voters, self.env.clock.elapsed_millis());
+            let is_gone = |node: &NodeId| {
+                self.away.away_ms(*node, now_ms).is_some_and(|ms| ms >= RESTART_MS_MAX)
+            };
+            // A new fleet has no older release to wait for.
+            let has_waited =
+                view.state.fleet().is_none() || (!silent.is_empty() && silent.keys().all(is_gone));
+            let step =
+                low_level_step(members, &voters, &peer_heartbeat.responses(), now_ms, has_waited);
+            match step {
+                LowLevelStep::Raise => Level::RUNNING,
+                LowLevelStep::Wait => return Ok(()),
+                LowLevelStep::Yield(older) => {
+                    let can_lead = |node: &NodeId| {
+                        voters.all().contains(node)
+                            && !silent.contains_key(node)
+                            && self.raft.is_ready(*node)
+                    };
+                    let Some(target) = older.into_iter().find(can_lead) else { return Ok(()) };
+                    tracing::warn!(
+                        event = "leadership_leaves_for_older",
+                        target_node = target.get(),
+                        "transferring leadership to a coordinator that serves at feature level \
+                         {active}"
+                    );
+                    return self.raft.hand_over_to(target).await;
+                }
             }
-            Err(held_back) => {
-                tracing::debug!(?held_back, "the feature level remains {active}");
-                Ok(())
-            }
-        }
+        };
+        self.propose(Command::RaiseLevel(RaiseLevel { to })).await?;
+        tracing::info!(event = "level_raised", from = active.get(), to = to.get());
+        Ok(())
     }
 
     async fn check_log_time(
@@ -347,9 +381,6 @@ impl PeerHeartbeatLoop<'_> {
         }
         match verdict {
             ClockRoundResult::Jumped(jump) => {
-                if !state.can_freeze_time() {
-                    return Ok(());
-                }
                 tracing::error!(
                     event = "clock_jumped",
                     by_ms = jump.by_ms,
@@ -363,7 +394,7 @@ impl PeerHeartbeatLoop<'_> {
                 let topic = FindingHandle::of_fleet(&CLOCK_BEHIND);
                 let is_behind = behind_ms > log_clock::JUMP_MS;
                 let finding = is_behind.then(|| behind(&topic, behind_ms));
-                // Earlier releases raise it as a warning, and advise waiting.
+                // An older release may have stored it as a warning that advises waiting.
                 let open = topic.open_finding(state).map(|open| open.severity);
                 if let Some(finding) = &finding
                     && open.is_some_and(|severity| severity != finding.severity)

@@ -1,8 +1,10 @@
 //! Computes the highest feature level (version of the replicated state) that the fleet may use: the
-//! one that every coordinator, voter or not, reports as supported.
+//! one that every coordinator, voter or not, reports as supported. Only the rise to
+//! [`Level::RUNNING`] can do without a member, because a fleet below it cannot remove one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use coordinator_core::Voters;
 use proto::ApiError;
 use proto_types::{Code, Level, NodeId};
 
@@ -22,6 +24,18 @@ pub(crate) enum LevelBlocker {
     },
 }
 
+/// Returns the members that have responded recently, with their responses.
+fn responsive<'a>(
+    members: &BTreeSet<NodeId>,
+    answers: &'a BTreeMap<NodeId, PeerHeartbeatResponse>,
+    now_ms: u64,
+) -> BTreeMap<NodeId, &'a PeerHeartbeatResponse> {
+    let recent = answers.iter().filter(|(node, answer)| {
+        members.contains(*node) && answer.at_ms.saturating_add(RESPONSE_MAX_AGE_MS) >= now_ms
+    });
+    recent.map(|(node, answer)| (*node, answer)).collect()
+}
+
 /// Returns the highest level that every member supports, or the first member that does not support
 /// `wanted`.
 pub(crate) fn supported(
@@ -30,11 +44,10 @@ pub(crate) fn supported(
     now_ms: u64,
     wanted: Level,
 ) -> Result<Level, LevelBlocker> {
+    let answers = responsive(members, answers, now_ms);
     let mut lowest = None;
     for node in members {
-        let answer =
-            answers.get(node).filter(|a| a.at_ms.saturating_add(RESPONSE_MAX_AGE_MS) >= now_ms);
-        let Some(answer) = answer else { return Err(LevelBlocker::Unresponsive(*node)) };
+        let Some(answer) = answers.get(node) else { return Err(LevelBlocker::Unresponsive(*node)) };
         let max = answer.levels.max;
         if max < wanted {
             let version = answer.version.clone();
@@ -43,6 +56,37 @@ pub(crate) fn supported(
         lowest = Some(lowest.map_or(max, |lowest: Level| lowest.min(max)));
     }
     lowest.ok_or(LevelBlocker::Unresponsive(NodeId::new(0)))
+}
+
+/// What the leader of a fleet below [`Level::RUNNING`] does next.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum LowLevelStep {
+    /// Every member that responds supports that level, and they form a quorum.
+    Raise,
+    /// These members still run at a lower level. One of them has to lead, so that they keep serving.
+    Yield(Vec<NodeId>),
+    Wait,
+}
+
+/// Decides that step. `has_waited` is whether the silent members have had the time to restart.
+pub(crate) fn low_level_step(
+    members: &BTreeSet<NodeId>,
+    voters: &Voters,
+    answers: &BTreeMap<NodeId, PeerHeartbeatResponse>,
+    now_ms: u64,
+    has_waited: bool,
+) -> LowLevelStep {
+    let answers = responsive(members, answers, now_ms);
+    let older = answers.iter().filter(|(_, answer)| answer.levels.max < Level::RUNNING);
+    let older: Vec<NodeId> = older.map(|(node, _)| *node).collect();
+    let present: BTreeSet<NodeId> = answers.keys().copied().collect();
+    if !older.is_empty() {
+        LowLevelStep::Yield(older)
+    } else if voters.have_majority(&present) && (has_waited || present == *members) {
+        LowLevelStep::Raise
+    } else {
+        LowLevelStep::Wait
+    }
 }
 
 impl LevelBlocker {
@@ -118,5 +162,31 @@ mod tests {
             assert_eq!(of(&rows), expected, "{rows:?}");
         }
         assert!(supported(&BTreeSet::new(), &BTreeMap::new(), 0, TWO).is_err());
+    }
+
+    #[test]
+    fn running_level_needs_a_quorum_and_no_older_member_that_responds() {
+        use LowLevelStep::{Raise, Wait, Yield};
+
+        let voters = Voters::of((1..=3).map(NodeId::new).collect());
+        // Node 4 is a learner.
+        let members: BTreeSet<NodeId> = (1..=4).map(NodeId::new).collect();
+        let (new, old, now) = (Level::RUNNING, Level::new(10), 100_000);
+        let older = |node| Yield(vec![NodeId::new(node)]);
+        for (rows, has_waited, expected) in [
+            (vec![(1, new, now), (2, new, now), (3, new, now), (4, new, now)], false, Raise),
+            (vec![(1, new, now), (2, new, now)], false, Wait),
+            (vec![(1, new, now), (2, new, now)], true, Raise),
+            (vec![(1, new, now), (4, new, now)], true, Wait),
+            (vec![(1, new, now), (3, old, now)], true, older(3)),
+            (vec![(1, new, now), (2, new, now), (3, new, now), (4, old, now)], true, older(4)),
+            (vec![(1, new, now), (2, new, now), (3, old, now - 5_001)], false, Wait),
+            (vec![(1, new, now), (2, new, now), (3, old, now - 5_001)], true, Raise),
+        ] {
+            let answers =
+                rows.iter().map(|(node, max, at)| (NodeId::new(*node), answer(*max, *at)));
+            let step = low_level_step(&members, &voters, &answers.collect(), now, has_waited);
+            assert_eq!(step, expected, "{rows:?} {has_waited}");
+        }
     }
 }

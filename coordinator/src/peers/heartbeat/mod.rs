@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use coordinator_core::{ClockJump, State, TIME_CORRECTION_LEVEL, Voters};
+use coordinator_core::{ClockJump, State, Voters};
 use proto::{ApiError, v1};
 use proto_types::env::Clock;
 use proto_types::{Code, Level, LogIndex, LogTime, NodeId, lock};
@@ -228,15 +228,15 @@ impl PeerHeartbeat {
     }
 
     /// Returns the timestamp that this node, as the leader, assigns to a log entry.
-    pub(crate) async fn stamp(&self, active: Level, last: LogTime) -> LogTime {
+    pub(crate) async fn stamp(&self, last: LogTime) -> LogTime {
         if let Some(known) = self.estimated_log_time() {
             return known.time;
         }
         self.first_round().await;
         match self.estimated_log_time() {
             Some(known) => known.time,
-            // The first release reports no clock when limited to level 1.
-            None if active == Level::OLDEST => self.clock.now(),
+            // An empty log has no time yet.
+            None if last == LogTime::ZERO => self.clock.now(),
             None => last,
         }
     }
@@ -254,7 +254,7 @@ impl PeerHeartbeat {
 
     /// Returns the current jump, if time is frozen and the state's record of it is outdated.
     pub(crate) fn changed_jump(&self, voters: &Voters, state: &State) -> Option<ClockJump> {
-        let freeze = state.freeze().filter(|_| state.level() >= TIME_CORRECTION_LEVEL)?;
+        let freeze = state.freeze()?;
         let log_time = self.estimated_log_time()?.time;
         log_clock::changed_jump(&freeze.jump, voters, &self.clocks(), self.elapsed_ms(), log_time)
     }
@@ -282,7 +282,7 @@ impl PeerHeartbeat {
                 is_current && agree(median, expected) && self.changed_jump(voters, state).is_none(),
             )
         };
-        if state.level() < TIME_CORRECTION_LEVEL || is_recorded() == Some(true) {
+        if is_recorded() == Some(true) {
             return Ok(());
         }
         Err(ApiError::new(

@@ -2,8 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use openraft::async_runtime::watch::WatchReceiver;
-use openraft::raft::{AppendEntriesRequest, AppendError, VoteRequest};
+use openraft::raft::{AppendEntriesRequest, AppendError};
 use proto::ApiError;
 use proto_types::Code;
 use storage::raft::types::{LogId, TypeConfig as C, Vote};
@@ -36,11 +35,6 @@ fn read_append(payload: &[u8]) -> Result<AppendEntriesRequest<C>, ApiError> {
 }
 
 impl RaftNode {
-    fn read_vote(&self, payload: &[u8]) -> Result<VoteRequest<C>, ApiError> {
-        let own_vote = self.raft.metrics().borrow_watched().vote;
-        wire::read_vote_request(payload, own_vote)
-    }
-
     fn admit(
         &self,
         vote: &Vote,
@@ -73,12 +67,12 @@ impl RaftNode {
     }
 
     pub(crate) async fn handle_vote(&self, payload: &[u8]) -> Result<Vec<u8>, ApiError> {
-        let reply = self.raft.vote(self.read_vote(payload)?).await;
+        let reply = self.raft.vote(wire::read_vote_request(payload)?).await;
         reply.map(|r| wire::vote_reply(&r)).map_err(|error| stopped(&error.to_string()))
     }
 
     pub(crate) async fn handle_pre_vote(&self, payload: &[u8]) -> Result<Vec<u8>, ApiError> {
-        let request = self.read_vote(payload)?;
+        let request = wire::read_vote_request(payload)?;
         let reply = self.raft.pre_vote(request.clone()).await;
         let mut reply = reply.map_err(|error| stopped(&error.to_string()))?;
         reply.vote_granted |= overrides_lease(&request, &reply, self.failed_leader());

@@ -275,7 +275,7 @@ impl RaftNode {
         let state = self.published.borrow().state.clone();
         // The state's time is the maximum that any leader has stamped, and this node's estimate may
         // be lower.
-        self.peer_heartbeat.stamp(state.level(), state.log_time()).await.max(state.log_time())
+        self.peer_heartbeat.stamp(state.log_time()).await.max(state.log_time())
     }
 
     /// Returns the start time for new certificates. Peers validate certificates against their own

@@ -2,7 +2,7 @@
 //! it.
 
 use bytes::Bytes;
-use coordinator_core::{Actor, AuditCondition, AuditSender, Command, Outcome, Request, codec};
+use coordinator_core::{Actor, AuditSender, Command, Outcome, Request, codec};
 use futures::future::BoxFuture;
 use proto::{ApiError, v1};
 use proto_types::{Code, Level, LogIndex, LogTime, SessionId};
@@ -12,11 +12,8 @@ use super::RaftNode;
 use super::forwarding::LeaderTarget;
 use crate::peers::heartbeat::levels::LevelBlocker;
 use crate::raft::errors::{internal, stopped};
-use crate::state::applied::AppliedStateView;
 use crate::telemetry;
 
-/// The feature level from which log entries record their sender.
-const AUDIT_LOG_LEVEL: Level = Level::new(2);
 /// Maximum size of a log entry, except for those with grants, key packages or verdicts.
 const ENTRY_BYTES_MAX: usize = 16 << 10;
 /// Maximum size of a log entry with the verdicts of many clusters.
@@ -50,8 +47,6 @@ impl RaftNode {
             ));
         }
         self.require_known(request.command.level())?;
-        // The sender is passed separately, because only the leader knows whether the feature level
-        // allows it in the log.
         let sender = request.sender.as_ref().map(codec::encode_sender).unwrap_or_default();
         let sender = Bytes::from(sender);
         let plain = Request { sender: None, ..request.clone() };
@@ -137,68 +132,31 @@ impl RaftNode {
     }
 
     /// Encodes a log entry stamped with the log time. Fails if the fleet's feature level does not
-    /// support the command.
+    /// support the command. Below [`Level::RUNNING`], only raising the level is supported.
     pub(crate) async fn entry(&self, mut request: Request) -> Result<(LogTime, Vec<u8>), ApiError> {
         if request.command.requires_active_level() {
+            if self.local().state.level() < Level::RUNNING {
+                return Err(ApiError::new(
+                    Code::Unavailable,
+                    format!(
+                        "the leader accepts no writes below feature level {}; try again, or read \
+                         the log of coordinator {}",
+                        Level::RUNNING,
+                        self.this
+                    ),
+                ));
+            }
             self.require_level(request.command.level()).await?;
         }
-        self.await_audit_log(&request).await?;
-        let state = self.published.borrow().state.clone();
-        // Versions below this level cannot decode a sender. A request without one comes from the
-        // coordinator itself.
-        let is_audited = state.level().max(request.command.level()) >= AUDIT_LOG_LEVEL;
+        // A request without a sender comes from the coordinator itself.
         let this = || AuditSender {
             actor: Actor::Coordinator(self.this),
             certificate: None,
             via: self.this,
         };
-        request.sender = is_audited.then(|| request.sender.take().unwrap_or_else(this));
+        request.sender = Some(request.sender.take().unwrap_or_else(this));
         request.time = self.timestamp(&request.command).await?;
         Ok((request.time, encode_checked_entry(&request)?))
-    }
-
-    /// Delays a principal's audited request if the fleet is about to reach the level that has the
-    /// audit log. Otherwise the first actions in a new fleet would not be recorded. There is no
-    /// delay if a member is too old or unreachable.
-    async fn await_audit_log(&self, request: &Request) -> Result<(), ApiError> {
-        let is_recorded =
-            request.command.audit_rule().is_some_and(|rule| rule.when != AuditCondition::Refused);
-        let is_party =
-            request.sender.as_ref().is_some_and(|s| !matches!(s.actor, Actor::Coordinator(_)));
-        let mut published = self.published.clone();
-        let has_log = |view: &AppliedStateView| view.state.level() >= AUDIT_LOG_LEVEL;
-        if is_recorded && is_party && self.audit_level_is_imminent().await {
-            let limit = self.timing.leader_timeout() / 2;
-            if tokio::time::timeout(limit, published.wait_for(has_log)).await.is_err() {
-                return Err(ApiError::new(
-                    Code::Unavailable,
-                    "the fleet is still activating its audit log; try again",
-                ));
-            }
-        }
-        Ok(())
-    }
-
-    /// Returns whether the fleet is about to reach the feature level that has the audit log. Leader
-    /// only.
-    pub(crate) async fn audit_level_is_imminent(&self) -> bool {
-        self.is_about_to_reach(AUDIT_LOG_LEVEL).await
-    }
-
-    /// Returns whether the feature level is about to rise. Leader only.
-    pub(crate) async fn level_is_rising(&self) -> bool {
-        let active = self.published.borrow().state.level();
-        self.is_about_to_reach(Level::new(active.get() + 1)).await
-    }
-
-    async fn is_about_to_reach(&self, level: Level) -> bool {
-        let active = self.published.borrow().state.level();
-        if active >= level || self.peer_heartbeat.levels().max < level {
-            return false;
-        }
-        self.peer_heartbeat.first_round().await;
-        let members = self.membership().members.into_keys().collect();
-        self.peer_heartbeat.supported(&members, level).is_ok()
     }
 
     /// Rejects a command above the highest feature level that this node supports.
@@ -218,9 +176,8 @@ impl RaftNode {
         ))
     }
 
-    /// Waits briefly for a feature level that every member supports. A new fleet activates it
-    /// shortly after starting.
-    pub(crate) async fn require_level(&self, needed: Level) -> Result<(), ApiError> {
+    /// Waits briefly for a feature level that every member supports.
+    async fn require_level(&self, needed: Level) -> Result<(), ApiError> {
         let mut published = self.published.clone();
         let active = published.borrow().state.level();
         if needed <= active {

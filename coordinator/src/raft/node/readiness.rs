@@ -14,7 +14,7 @@ pub(crate) enum NotReady {
     NoLeader,
     #[error("catching up with the Raft log")]
     CatchingUp,
-    #[error("the fleet is still being initialized")]
+    #[error("the fleet is still being initialized or upgraded; see the log")]
     Initializing,
     #[error("waiting to be promoted to a voter")]
     AwaitingPromotion,
@@ -34,7 +34,8 @@ pub(crate) struct ReadinessInput {
     pub(crate) has_leader_contact: bool,
     /// Whether this node has applied a recent commit index of another leader.
     pub(crate) is_caught_up: bool,
-    /// Whether a new fleet has yet to record its identity, its CA or its first admin.
+    /// Whether the fleet has yet to reach its feature level, or to record its identity, its CA or its
+    /// first admin.
     pub(crate) awaits_initialization: bool,
     /// Whether this node is a learner that will be promoted automatically.
     pub(crate) awaits_promotion: bool,

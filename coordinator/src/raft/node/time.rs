@@ -1,6 +1,6 @@
 //! The current time as this node knows it, and the timestamps of log entries (invariant T1).
 
-use coordinator_core::{Command, CurrentTime, State, TIME_CORRECTION_LEVEL};
+use coordinator_core::{Command, CurrentTime, State};
 use proto::ApiError;
 use proto_types::LogTime;
 
@@ -12,8 +12,6 @@ impl RaftNode {
         let estimate = self.peer_heartbeat.estimated_log_time().map(|known| known.time);
         let clocks = match state.freeze() {
             None => estimate,
-            // Below this level, the recorded jump is not kept up to date.
-            Some(_) if state.level() < TIME_CORRECTION_LEVEL => None,
             Some(freeze) => estimate.map(|time| {
                 LogTime::from_millis(time.as_millis().saturating_add_signed(freeze.jump.by_ms))
             }),
@@ -35,7 +33,7 @@ impl RaftNode {
     /// Returns the timestamp that this node, as the leader, assigns to a command.
     pub(crate) async fn timestamp(&self, command: &Command) -> Result<LogTime, ApiError> {
         let state = self.published.borrow().state.clone();
-        let time = self.peer_heartbeat.stamp(state.level(), state.log_time()).await;
+        let time = self.peer_heartbeat.stamp(state.log_time()).await;
         let confirms = matches!(command, Command::ConfirmTime(_));
         if !confirms && !matches!(command, Command::CommitBackup(_)) {
             return Ok(time);
@@ -44,11 +42,11 @@ impl RaftNode {
         self.peer_heartbeat.require_recorded_jump(&voters, &view.state)?;
         if !confirms || !view.state.time_is_frozen() {
             // Read it again, because a confirmation may have been applied in the meantime.
-            return Ok(self.peer_heartbeat.stamp(view.state.level(), view.state.log_time()).await);
+            return Ok(self.peer_heartbeat.stamp(view.state.log_time()).await);
         }
         let clocks = self.peer_heartbeat.median(&voters, view.state.log_time())?;
         let is_correction = CurrentTime { log: view.state.log_time(), clocks }.log_lead_ms() > 0;
-        if is_correction && view.state.level() >= TIME_CORRECTION_LEVEL {
+        if is_correction {
             // An entry with the old time behind the confirmation would undo the correction.
             self.peer_heartbeat.set_confirmed_time(clocks, view.applied);
         }

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use coordinator_core::finding_kinds::{AGENT_COPIED, CLUSTER_UNKNOWN};
 use coordinator_core::{
-    AgentVersion, Cluster, Command, FindingHandle, FindingScope, MANAGEMENT_LEVEL,
-    PROTECTION_LEVEL, RecordAgent, RecordSchedules, State,
+    AgentVersion, Cluster, Command, FindingHandle, FindingScope, RecordAgent, RecordSchedules,
+    State,
 };
 use futures::future::join_all;
 use proto::ApiError;
@@ -68,8 +68,7 @@ impl ServiceContext {
         let request = HeardAgentsRequest { cluster_id: convert::bytes_of(cluster.as_bytes()) };
         match tokio::time::timeout(PEER_DEADLINE, peer.heard_agents(request)).await {
             Ok(Ok(answer)) => answer.into_inner().agents,
-            // A peer that is unreachable, or too old to support this call, is treated as having no
-            // heartbeats.
+            // A peer that is unreachable is treated as having no heartbeats.
             Ok(Err(_)) | Err(_) => Vec::new(),
         }
     }
@@ -134,7 +133,7 @@ impl ServiceContext {
         self.agent_heartbeats.record(cluster, agent, now_ms, gathers);
         let Some(rival) = rival else {
             self.heartbeats.record(cluster, self.env.clock.elapsed_millis(), 0, message.leaves);
-            // An agent that opened its session before the coordinators were upgraded is recorded here.
+            // The version may not have been recorded when the agent opened its session.
             if self.raft.local().state.cluster(&cluster).is_some_and(|row| row.agent.is_none()) {
                 self.record_agent(cluster, message.agent).await;
             }
@@ -171,7 +170,7 @@ impl ServiceContext {
     ) -> Option<v1::AgentAssignment> {
         let (state, schedules) =
             (self.raft.local().state, protection::reported_schedules(reported?));
-        let row = state.cluster(&cluster).filter(|_| state.level() >= MANAGEMENT_LEVEL)?;
+        let row = state.cluster(&cluster)?;
         if state.agent_schedules(&cluster).cloned().unwrap_or_default() != schedules {
             let command = Command::RecordSchedules(RecordSchedules { cluster, schedules });
             // The heartbeat must succeed without a quorum, and the next one repeats the report.
@@ -189,7 +188,7 @@ impl ServiceContext {
         });
         let state = self.raft.local().state;
         let has_changed = state.cluster(&cluster).is_some_and(|row| row.agent != agent);
-        if has_changed && state.level() >= PROTECTION_LEVEL {
+        if has_changed {
             let command = Command::RecordAgent(RecordAgent { cluster, agent });
             if let Err(error) = self.propose_checked(core_request(None, command)).await {
                 tracing::warn!(%error, "cannot record the agent's version");
@@ -209,7 +208,7 @@ impl ServiceContext {
             let Some(row) = id.and_then(|id| state.cluster(&id)) else { continue };
             let (agent, is_offline) = self.agent_status_at(&state, row, now);
             cluster.agent = Some(agent);
-            cluster.protection = protection::of_cluster(&state, row, is_offline, now);
+            cluster.protection = Some(protection::of_cluster(&state, row, is_offline, now));
         }
     }
 

@@ -1,8 +1,8 @@
 //! Handler for `CommitPoint`: validates the content of a new backup and commits it.
 
 use coordinator_core::{
-    AddedBundle, CLUSTER_UIDS_LEVEL, ChangedContent, Command, CommitBackup, CommitContent,
-    CommitOrigin, MANAGEMENT_LEVEL, Outcome, RecordClusterUids, is_uid,
+    AddedBundle, ChangedContent, Command, CommitBackup, CommitContent, CommitOrigin, Outcome,
+    RecordClusterUids, is_uid,
 };
 use proto::{ApiError, v1};
 use proto_types::{
@@ -33,7 +33,7 @@ impl BackupService {
         };
         self.record_uids(cluster, &message.kube_system_uids).await;
         let command = Command::CommitBackup(Box::new(CommitBackup {
-            origin: self.origin(&message).await?,
+            origin: Self::origin(&message),
             cluster,
             epoch: Epoch::new(message.epoch),
             lease,
@@ -89,8 +89,7 @@ impl BackupService {
     /// commit repeats them.
     async fn record_uids(&self, cluster: ClusterId, reported: &[String]) {
         let state = self.0.raft.local().state;
-        let Some(row) = state.cluster(&cluster).filter(|_| state.level() >= CLUSTER_UIDS_LEVEL)
-        else {
+        let Some(row) = state.cluster(&cluster) else {
             return;
         };
         let uids: Vec<String> = reported
@@ -108,10 +107,7 @@ impl BackupService {
         }
     }
 
-    async fn origin(
-        &self,
-        message: &v1::CommitPointRequest,
-    ) -> Result<Option<CommitOrigin>, ApiError> {
+    fn origin(message: &v1::CommitPointRequest) -> Option<CommitOrigin> {
         let tasks = message.tasks.iter().take(coordinator_core::limits::OPEN_RUNS_PER_CLUSTER_MAX);
         let sources = message.proofs.iter().map(|status| &status.source);
         let origin = CommitOrigin {
@@ -122,9 +118,7 @@ impl BackupService {
                 .cloned()
                 .collect(),
         };
-        let is_recorded =
-            origin != CommitOrigin::default() && self.0.has_level(MANAGEMENT_LEVEL).await?;
-        Ok(is_recorded.then_some(origin))
+        (origin != CommitOrigin::default()).then_some(origin)
     }
 
     /// Converts `BundleNotDurable` to `StaleHead` if the newest backup has lost bundles. Waiting

@@ -1,8 +1,7 @@
 //! Handler for `ReportFindings`: raises and clears the findings that an agent reports.
 
 use coordinator_core::{
-    ClearFinding, Command, FindingKey, FindingScope, LOSS_LEVEL, Loss, PROTECTION_LEVEL,
-    RaiseFinding, limits,
+    ClearFinding, Command, FindingKey, FindingScope, Loss, RaiseFinding, limits,
 };
 use futures::future::try_join_all;
 use proto::{ApiError, v1};
@@ -50,19 +49,17 @@ impl BackupService {
                 .map(|loss| v1::Loss { scope: Default::default(), ..loss }),
             ..v1::Finding::default()
         });
-        let holds_backups = view.state.level() >= PROTECTION_LEVEL;
-        let records_losses = view.state.level() >= LOSS_LEVEL;
         let answer = v1::ReportFindingsResponse {
             answered: message.ask,
             standing: standing.collect(),
-            holds_points: holds_backups,
-            records_losses,
+            holds_points: true,
+            records_losses: true,
         };
         let key = |finding: &v1::Finding| FindingKey {
             scope: FindingScope::Cluster(cluster),
             kind: finding.kind.clone(),
             subject: finding.subject.clone(),
-            loss: finding.loss.as_ref().filter(|_| records_losses).map_or(0, |loss| loss.id),
+            loss: finding.loss.as_ref().map_or(0, |loss| loss.id),
         };
         // This comes first, because a repeated report is no longer the first sign.
         if let Some(review) = access_review::after_report(&view.state, row, &message.raise) {
@@ -70,14 +67,14 @@ impl BackupService {
         }
         let mut raise = Vec::with_capacity(message.raise.len());
         for finding in message.raise {
-            let held = finding.held_points.iter().filter(|_| holds_backups);
+            let held = finding.held_points.iter();
             raise.push(Command::RaiseFinding(RaiseFinding {
                 held: held.take(limits::HELD_PER_FINDING_MAX).copied().map(Sequence::new).collect(),
                 key: key(&finding),
                 severity: convert::severity_row(finding.severity())?,
                 message: finding.message,
                 remedy: finding.remedy,
-                loss: finding.loss.filter(|_| records_losses).map(|loss| Loss {
+                loss: finding.loss.map(|loss| Loss {
                     last_good: Sequence::new(loss.last_good_point),
                     end: Sequence::new(loss.end_point),
                     items: loss.items,

@@ -111,15 +111,9 @@ impl ServiceContext {
         };
         let root =
             state.authority().ok_or_else(|| super::missing_after_write_error("authority"))?;
-        // Report the stored token. An older coordinator may have handled an earlier attempt of this
-        // write and ignored the field.
-        let auto_approve = message.auto_approve && {
-            let state = self.view(false).await?.state;
-            state.enroll_token(&token).is_some_and(|token| token.grant.is_auto_approved())
-        };
         Ok(v1::CreateEnrolTokenResponse {
             sso_user_reset: false,
-            auto_approve,
+            auto_approve: message.auto_approve,
             cluster_limit: cluster_limit::text(&state, &message.operator),
             expires_ms: expires.as_millis(),
             cluster_id: cluster.map(|id| convert::bytes_of(id.as_bytes())).unwrap_or_default(),

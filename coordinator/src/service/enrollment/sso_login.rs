@@ -4,8 +4,7 @@
 
 use coordinator_config::SsoConfig;
 use coordinator_core::{
-    AccessProblem, Actor, AuditSender, Command, Outcome, Refusal, ResetSsoUser, SSO_LEVEL,
-    SsoLogin, SsoLoginRecord,
+    AccessProblem, Actor, AuditSender, Command, Outcome, ResetSsoUser, SsoLogin, SsoLoginRecord,
 };
 use proto::authority::{requested_key, sso_nonce};
 use proto::identity::Principal;
@@ -47,7 +46,6 @@ impl JoinService {
     pub(super) async fn sso_settings(&self) -> Result<v1::GetSsoSettingsResponse, ApiError> {
         let config = self.shared().sso_config()?;
         let _permit = self.provider.try_acquire_permit()?;
-        self.require_sso_level().await?;
         Ok(v1::GetSsoSettingsResponse {
             issuer: config.issuer.clone(),
             client_id: config.client_id.clone(),
@@ -58,15 +56,6 @@ impl JoinService {
             groups_claim: config.groups_claim.clone(),
             ca_pem: self.provider.read_ca(config).await?.unwrap_or_default().into(),
         })
-    }
-
-    /// Fails before the user visits the provider for a login that cannot succeed.
-    async fn require_sso_level(&self) -> Result<(), ApiError> {
-        if self.shared().has_level(SSO_LEVEL).await? {
-            return Ok(());
-        }
-        let active = self.shared().raft.local().state.level();
-        Err(refusal_error(&Refusal::LevelTooLow { needed: SSO_LEVEL, active }))
     }
 
     pub(super) async fn log_in(
@@ -91,7 +80,6 @@ impl JoinService {
             .verify(config, (&message.id_token, &message.access_token), &nonce)
             .await?;
 
-        self.require_sso_level().await?;
         let state = shared.view(false).await?.state;
         check_root(authority, &state)?;
         let begins = shared.raft.certifying_time().await;

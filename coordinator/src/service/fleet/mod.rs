@@ -422,10 +422,6 @@ impl FleetService {
             );
             return Err(ApiError::new(proto_types::Code::InvalidConfig, message));
         }
-        // Below this level, a test message would arrive although no event does.
-        if !config.notifications.receivers.is_empty() {
-            self.0.raft.require_level(coordinator_core::NOTIFICATIONS_LEVEL).await?;
-        }
         // This needs a quorum, as the heartbeat does.
         self.0.record_event("test-notifications", AuditSubject::node(config.node_id)).await?;
         let results = crate::notifications::send_test(config, &self.0.env).await;

@@ -8,10 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordinator_core::finding_kinds::STATE_LARGE;
-use coordinator_core::{
-    BundleLocation, CATALOG_LEVEL, Command, FIRST_RELEASE_LEVEL, FindingHandle, Outcome,
-    SNAPSHOT_KEYS_LEVEL, SealSnapshot, State, codec, limits,
-};
+use coordinator_core::{Command, FindingHandle, Outcome, SealSnapshot, State, codec, limits};
 use futures::StreamExt;
 use proto::{ApiError, v1};
 use proto_types::{ByteCount, Code, Level, Sha256};
@@ -161,15 +158,18 @@ impl ServiceContext {
         // Protect the bundles before capturing the state, which determines the bundles to read.
         let _all_stay = if include_bundles { Some(self.raft.pause_gc().await?) } else { None };
         let (leadership, view) = self.raft.confirm_leadership().await?;
-        // The two 0.1 builds do not send their level and cannot be told apart.
-        let readable = request.level_max.max(FIRST_RELEASE_LEVEL.get().into());
-        let is_readable = |state: &State| u32::from(state.level().get()) <= readable;
-        let state = match is_readable(&view.state) {
-            true => view.state.clone(),
-            false => {
-                view.state.downgraded_for(readable).map_or_else(|| view.state.clone(), Arc::new)
-            }
-        };
+        let state = view.state.clone();
+        if request.level_max < u32::from(state.level().get()) {
+            return Err(ApiError::new(
+                Code::UnsupportedVersion,
+                format!(
+                    "cannot save a snapshot of feature level {} for a client that supports only up \
+                     to {}; use a newer strongroom, or set level_max in the gRPC request",
+                    state.level(),
+                    request.level_max
+                ),
+            ));
+        }
         let node = self.config.node_id.get();
         let meta = SnapshotFileMeta::new(
             &state,
@@ -179,7 +179,6 @@ impl ServiceContext {
             view.members.keys().map(|node| node.get()).collect(),
         );
         let meta = meta.ok_or_else(|| crate::service::missing_after_write_error("fleet"))?;
-        let meta = if is_readable(&state) { meta } else { meta.with_level(state.level()) };
         let meta = serde_json::to_vec_pretty(&meta)
             .map_err(|error| ApiError::new(Code::Internal, error.to_string()))?;
         let mut sending = SnapshotStreamWriter { out, sums: ChecksumList::default() };
@@ -204,11 +203,7 @@ impl ServiceContext {
         let Outcome::SnapshotSealed { .. } = outcome else {
             return Err(crate::service::unexpected(&outcome));
         };
-        // An older CLI discards a snapshot that it cannot read, so the previous one must stay protected.
-        let is_kept = is_manual && is_readable(&state);
-        let in_bucket = state.location().to == BundleLocation::Bucket;
-        let level = if in_bucket { CATALOG_LEVEL } else { SNAPSHOT_KEYS_LEVEL };
-        if is_kept && view.state.level() >= level {
+        if is_manual {
             let command = Command::RecordManualSnapshot(view.applied);
             self.raft.propose_here(core_request(None, command)).await?;
         }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use coordinator_core::{Command, RETENTION_LEVEL, SetPolicies, State};
+use coordinator_core::{Command, SetPolicies, State};
 use proto::ApiError;
 use proto_types::Code;
 
@@ -15,13 +15,13 @@ pub(crate) fn needs_initial_policies(config: &Config, state: &State) -> bool {
     config.fleet.policy.is_some() && state.accepts_initial_policies()
 }
 
-/// Installs the initial policies once the feature level supports them.
+/// Installs the initial policies if they are due.
 pub(crate) async fn install_initial_policies(
     config: &Config,
     raft: &RaftNode,
 ) -> Result<(), ApiError> {
     let state = raft.local().state;
-    let is_due = needs_initial_policies(config, &state) && state.level() >= RETENTION_LEVEL;
+    let is_due = needs_initial_policies(config, &state);
     let Some(path) = config.fleet.policy.as_ref().filter(|_| is_due) else { return Ok(()) };
     let text = coordinator_policy::LIMIT.read_text(path).map_err(|error| {
         ApiError::new(Code::InvalidConfig, format!("fleet.policy: {}: {error}", path.display()))
@@ -29,8 +29,5 @@ pub(crate) async fn install_initial_policies(
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let policies = Arc::new(PolicyFile::parse(&name, &text)?.policies);
     let command = Command::SetPolicies(SetPolicies { policies });
-    if command.level() > state.level() {
-        return Ok(());
-    }
     raft.propose_here(core_request(None, command)).await.map(drop)
 }

@@ -7,7 +7,7 @@ mod verdicts;
 use std::sync::Arc;
 
 use coordinator_core::limits::LABEL_BYTES_MAX;
-use coordinator_core::{AUTOMATION_LEVEL, Command, Labels, Outcome, SetLabels, SetPolicies};
+use coordinator_core::{Command, Labels, Outcome, SetLabels, SetPolicies};
 use futures::FutureExt;
 use proto::identity::Role;
 use proto::v1::policies_server::Policies;
@@ -98,10 +98,8 @@ impl ServiceContext {
             )));
         }
         let labels = command.applied_to(&before.labels);
-        // Below that level, the command would withdraw a pending change. From it, only a retry needs a record.
-        if labels == before.labels
-            && (message.write_id.is_none() || state.level() < AUTOMATION_LEVEL)
-        {
+        // Only a retry needs a record.
+        if labels == before.labels && message.write_id.is_none() {
             let (change, labels) = (Some(Default::default()), labels.into_iter().collect());
             return Ok(v1::LabelClusterResponse { change, labels, not_there });
         }

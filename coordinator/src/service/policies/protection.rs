@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use coordinator_core::{
-    AgentSchedules, Cluster, CronSchedule, Drill, MANAGEMENT_LEVEL, PrincipalId, ProtectionPlan,
+    AgentSchedules, Cluster, CronSchedule, Drill, PrincipalId, ProtectionPlan,
     RetentionPolicyDefinition, State, TaskKind,
 };
 use proto::v1;
@@ -34,17 +34,13 @@ fn plan_settings(plan: &ProtectionPlan<'_>) -> Vec<v1::PolicySetting> {
     all.collect()
 }
 
-/// Returns a cluster's policy requirements and their status, or `None` below the feature
-/// level that records this.
+/// Returns a cluster's policy requirements and their status.
 pub(crate) fn of_cluster(
     state: &State,
     cluster: &Cluster,
     is_offline: bool,
     now: LogTime,
-) -> Option<v1::ClusterProtection> {
-    if state.level() < MANAGEMENT_LEVEL {
-        return None;
-    }
+) -> v1::ClusterProtection {
     let (plan, reported) = (state.protection_plan(cluster), state.agent_schedules(&cluster.id));
     let applied = reported.iter().flat_map(|schedules| &schedules.central);
     let is_applied = applied.eq(&plan.schedules);
@@ -62,7 +58,7 @@ pub(crate) fn of_cluster(
     let sources = state.source_freshness(cluster, now).into_iter().map(Into::into);
     let drills = state.drills(&cluster.id);
     let locked_until = state.newest_backup(&cluster.id).map(|_| state.location().locked_until);
-    Some(v1::ClusterProtection {
+    v1::ClusterProtection {
         locked_until_ms: locked_until.filter(|it| *it > now).map_or(0, LogTime::as_millis),
         settings: plan_settings(&plan),
         rpo_ms: plan.rpo_ms.unwrap_or(0),
@@ -76,7 +72,7 @@ pub(crate) fn of_cluster(
         drill_overdue: plan
             .drill_interval_ms
             .is_some_and(|interval_ms| state.is_drill_overdue(cluster, interval_ms, now)),
-    })
+    }
 }
 
 fn unsigned_drill(drill: &Drill) -> v1::Drill {

@@ -103,14 +103,12 @@ pub(crate) fn scope(cluster: &[u8], node: u64) -> Result<FindingScope, ApiError>
     }
 }
 
-pub(crate) fn purpose(state: &State, value: v1::ReadPurpose) -> Result<ReadPurpose, ApiError> {
+pub(crate) fn purpose(value: v1::ReadPurpose) -> Result<ReadPurpose, ApiError> {
     match value {
         v1::ReadPurpose::Restore => Ok(ReadPurpose::Restore),
         v1::ReadPurpose::Export => Ok(ReadPurpose::Export),
-        v1::ReadPurpose::Read if state.level() >= coordinator_core::MANAGEMENT_LEVEL => {
-            Ok(ReadPurpose::Read)
-        }
-        v1::ReadPurpose::Drill | v1::ReadPurpose::Read => Ok(ReadPurpose::Drill),
+        v1::ReadPurpose::Read => Ok(ReadPurpose::Read),
+        v1::ReadPurpose::Drill => Ok(ReadPurpose::Drill),
         v1::ReadPurpose::Snapshot => Ok(ReadPurpose::Snapshot),
         v1::ReadPurpose::Unspecified => Err(invalid("purpose: missing")),
     }

@@ -42,7 +42,7 @@ sso:
   redirect_port: 8250
   ca: {secretName: sso-ca}
   groups: [{group: platform, role: admin}, {group: shop-oncall, role: operator, clusters: team=shop}]
-upgrade: {levelMax: 7}
+upgrade: {levelMax: 11}
 settings:
   limits: {cluster_bytes_max: 10737418240}
 external:

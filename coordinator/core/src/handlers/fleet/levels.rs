@@ -3,7 +3,7 @@
 //!
 //! Commands above this level are rejected, so a node that runs an older release never receives an
 //! entry that it cannot read. The level only increases, through a log entry that the leader
-//! proposes once every member supports the new level.
+//! proposes.
 
 use proto_types::LogTime;
 

@@ -30,7 +30,7 @@ pub enum ReadPurpose {
     Restore,
     /// An export to a file.
     Export,
-    /// A drill. Below [`crate::MANAGEMENT_LEVEL`], also any other read.
+    /// A drill. Below `MANAGEMENT_LEVEL`, also any other read.
     Drill,
     /// A coordinator snapshot that includes bundles.
     Snapshot,

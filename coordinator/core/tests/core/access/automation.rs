@@ -2,13 +2,13 @@
 //! request numbers.
 
 use coordinator_core::{
-    AUTOMATION_LEVEL, AccessProblem, Actor, AuditSender, Command, CreateEnrollToken, EnrollGrant,
-    Field, HoldBackup, Labels, Outcome, RaiseLevel, Refusal, Request, RetentionRule, SetLabels,
-    UserRole,
+    AccessProblem, Actor, AuditSender, Command, CreateEnrollToken, EnrollGrant, Field, HoldBackup,
+    Labels, Outcome, RaiseLevel, Refusal, Request, RetentionRule, SetLabels, UserRole,
 };
 use proto_types::{LogTime, NodeId};
 
 use crate::encoding::fixtures::round_trip;
+use crate::levels::AUTOMATION_LEVEL;
 use crate::retention::pruning::{admin, everywhere, run_as, set};
 use crate::scenario::{CoreTestWorld, HOUR_MS, cluster, seq, session};
 
@@ -72,7 +72,6 @@ fn invariant_b2_releasing_a_hold_leaves_all_others() {
     admin(&mut world, "bob", own(hold(long)));
     assert_eq!(admin(&mut world, "eve", own(release)), refused);
     round_trip(&world.state);
-    assert!(world.state.downgraded_for(10).is_none(), "level 10 would lose a hold");
 
     admin(&mut world, "ann", own(release));
     assert_eq!(holds(&world), [("ann".into(), short, false), ("bob".into(), long, true)]);
@@ -87,7 +86,6 @@ fn invariant_b2_releasing_a_hold_leaves_all_others() {
     admin(&mut world, "bob", own(release));
     assert_eq!(holds(&world), [("ann".into(), short, false)]);
     assert!(!is_held(&world, short.plus_millis(1)));
-    assert!(world.state.downgraded_for(10).is_some());
 }
 
 #[test]

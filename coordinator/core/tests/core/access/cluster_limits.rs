@@ -1,14 +1,14 @@
 //! Tests for users' cluster limits.
 
 use coordinator_core::{
-    ACCESS_LEVEL, AUTOMATION_LEVEL, AccessProblem, ClusterLimit, Command, EnrollGrant, Field,
-    Outcome, PolicySelectorTerm, PrincipalId, RaiseLevel, Refusal, SetClusterLimit, State,
-    UserRole,
+    AccessProblem, ClusterLimit, Command, EnrollGrant, Field, Outcome, PolicySelectorTerm,
+    PrincipalId, RaiseLevel, Refusal, SetClusterLimit, State, UserRole,
 };
 use proto_types::LogTime;
 
 use crate::access::enrollment::{self, create, redeem_as_user, renew, revoke};
 use crate::access::grants::{admin, assert_round_trip, audit_lines, restore, send};
+use crate::levels::{ACCESS_LEVEL, AUTOMATION_LEVEL};
 use crate::scenario::{CoreTestWorld, init_fleet};
 
 fn term(key: &str, values: &[&str], is_negated: bool) -> (String, PolicySelectorTerm) {
@@ -171,12 +171,6 @@ fn snapshot_restore_keeps_limits_of_both_states() {
     assert_eq!(admin(&mut live, "ann", set_unlisted("eve")), Outcome::ClusterLimitSet);
     restore(&mut live, &state());
     assert!(["bob", "eve"].iter().all(|name| live.state.cluster_limit(name).is_some()));
-}
-
-#[test]
-fn snapshot_with_cluster_limit_is_not_downgraded() {
-    assert!(world().state.downgraded().is_some());
-    assert!(state().downgraded().is_none());
 }
 
 #[test]

@@ -438,5 +438,4 @@ fn rebuilt_cluster_keeps_every_uid_from_level_9() {
     let stored = crate::encoding::fixtures::state_bytes(&world.state);
     let read = coordinator_core::codec::read_state(&mut &stored[..]).unwrap();
     assert_eq!(uids(&read), ["rebuilt", &*first, "moved"]);
-    assert_eq!(uids(&read.downgraded_for(8).unwrap()), ["rebuilt"]);
 }

@@ -1,11 +1,11 @@
 //! Tests for the access log, personal keys and key packages.
 
 use coordinator_core::{
-    ACCESS_LEVEL, AccessProblem, AccessRecord, AccessRecordName, AccessSubject, Actor,
-    AppendAccessEntry, AuditSender, Command, DecideChange, Field, FleetRecord, InitFleet,
-    KeyEnvelope, KeyPackage, Limit, Outcome, PendingChange, PerformChange, PrincipalId,
-    PublishReadKeys, RaiseLevel, RecordName, Refusal, RegisterPersonalKey, Request, RequestChange,
-    ShareReadKeys, State, UserRole, codec, limits,
+    AccessProblem, AccessRecord, AccessRecordName, AccessSubject, Actor, AppendAccessEntry,
+    AuditSender, Command, DecideChange, Field, FleetRecord, InitFleet, KeyEnvelope, KeyPackage,
+    Limit, Outcome, PendingChange, PerformChange, PrincipalId, PublishReadKeys, RaiseLevel,
+    RecordName, Refusal, RegisterPersonalKey, Request, RequestChange, ShareReadKeys, State,
+    UserRole, codec, limits,
 };
 use ed25519_dalek::Signer;
 use proto_types::access::{
@@ -17,6 +17,7 @@ use proto_types::{AccessHash, ClusterId, Code, Epoch, FleetId, Level, LogIndex, 
 use crate::access::enrollment::revoke;
 use crate::access::keys::{recovery, rotate};
 use crate::encoding::fixtures::{round_trip, state_bytes};
+use crate::levels::ACCESS_LEVEL;
 use crate::scenario::{CoreTestWorld, FLEET, cluster, public_key, signing_key};
 
 /// Key numbers. The recovery key has the same signing key as `signing_key(RECOVERY)`.
@@ -502,21 +503,17 @@ fn lost_changes_require_review_only_with_grants() {
 }
 
 #[test]
-fn snapshot_with_access_log_is_not_downgraded() {
+fn package_without_an_access_log_is_discarded() {
     let mut world = empty_fleet();
     world.add_cluster(1);
     admin(&mut world, "bob", register_key(BOB));
-    // Without a log, an agent's package is accepted and discarded.
     assert_eq!(world.ok(publish(1, &[BOB])), UNCHANGED);
-    assert_round_trip(&world.state.downgraded().unwrap());
-    world.ok(first_entry(1, RECOVERY));
-    assert!(world.state.downgraded().is_none());
 }
 
 #[test]
 fn sso_user_cannot_be_a_signer() {
     let mut world = world();
-    world.ok(Command::RaiseLevel(RaiseLevel { to: coordinator_core::SSO_LEVEL }));
+    world.ok(Command::RaiseLevel(RaiseLevel { to: crate::levels::SSO_LEVEL }));
     let change = AccessChange::Signers([(super::sso::BOB.to_owned(), key(BOB))].into());
     let command = append(&next_entry(&world.state, RECOVERY, change), RECOVERY, Vec::new());
     assert_eq!(world.refused(command), Refusal::from(AccessProblem::SsoSigner));

@@ -240,7 +240,6 @@ fn replaced_keys_stay_until_a_newer_snapshot() {
     let mut world = rotated_after_snapshot(9);
     assert_eq!(snapshot_needs(&world.state, false), (true, true));
     assert_round_trip(&world);
-    assert_eq!(snapshot_needs(&world.state.downgraded_for(8).unwrap(), false), (false, false));
     let scheduled = |due, index| {
         record_snapshot(SnapshotRow { index: LogIndex::new(index), ..snapshot(due, "") })
     };

@@ -144,10 +144,3 @@ fn commands_are_refused_below_level_8() {
         assert_eq!(outcome.refusal().map(Refusal::code), Some(Code::LevelTooLow), "{name}");
     }
 }
-
-#[test]
-fn downgraded_state_omits_the_token() {
-    let downgraded = state().downgraded().expect("a restore needs no tokens");
-    assert_eq!(downgraded.enroll_tokens().count(), 0);
-    assert!(downgraded.cluster(&cluster(2)).is_some());
-}

@@ -4,13 +4,14 @@ use coordinator_core::limits::{SSO_RECENT_LOGINS_MAX, SSO_TOKEN_AGE_MS_MAX};
 use coordinator_core::{
     AccessProblem, ClusterLimit, Command, ConfirmTime, DecideChange, EnrollGrant, FleetRecord,
     Limit, Outcome, PendingChange, PolicySelectorTerm, PrincipalId, RaiseLevel, RecoverByForce,
-    Refusal, RequestChange, ResetSsoUser, SSO_LEVEL, SetClusterLimit, SsoLogin, SsoLoginRecord,
-    State, UserRole,
+    Refusal, RequestChange, ResetSsoUser, SetClusterLimit, SsoLogin, SsoLoginRecord, State,
+    UserRole,
 };
 use proto_types::{LogIndex, LogTime, NodeId};
 
 use crate::access::enrollment::{self, create, renew, revoke};
 use crate::access::grants::{admin, assert_round_trip, audit_lines, register_key, restore};
+use crate::levels::SSO_LEVEL;
 use crate::scenario::{CoreTestWorld, HOUR_MS, cluster, init_fleet, nodes};
 use UserRole::{Admin, Viewer};
 
@@ -320,11 +321,4 @@ fn sso_login_before_a_restore_gains_nothing() {
     assert_eq!(outcome, refused(AccessProblem::SsoKeyRegistered));
     old.ok(revoke(bob()));
     assert!(log_in_and_restore(&old.state).state.principal(&bob()).unwrap().is_revoked());
-}
-
-#[test]
-fn snapshot_with_sso_user_is_not_downgraded() {
-    let without_users = restored(&world().state, 2_000_000).state;
-    assert_round_trip(&without_users.downgraded_for(8).unwrap());
-    assert!(state().downgraded_for(8).is_none());
 }

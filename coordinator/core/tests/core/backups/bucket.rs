@@ -410,7 +410,6 @@ fn invariant_b5_unreadable_backup_is_not_reused_and_displaces_none() {
     assert_eq!(objects_to_delete(&world), []);
     let stored = crate::encoding::fixtures::state_bytes(&world.state);
     assert!(coordinator_core::codec::read_state(&mut &stored[..]).unwrap() == world.state);
-    assert_eq!(world.state.downgraded_for(8).unwrap().unreadable_objects().count(), 0);
 
     world.ok(readability(&[], &["c2"]));
     assert_eq!(absent(&world), 0);

@@ -234,7 +234,5 @@ fn drill_counts_despite_a_backup_made_meanwhile() {
         world.commit_delta(1);
         world.ok(command(signed(drill(&world, 1, Validate, ""), Some(task))));
         assert_eq!(world.state.drills(&cluster(1)).last_passed().is_some(), counts);
-        let older = world.state.downgraded_for(8).unwrap();
-        assert!(!older.drills(&cluster(1)).0[0].is_of_old_backup);
     }
 }

@@ -155,7 +155,6 @@ fn cleared_failure_is_remembered_from_level_9() {
         admin(&mut world, "ann", Command::ClearFinding(ClearFinding { key }));
         let reopened = round_trip(&world.state);
         assert_eq!(is_protected(&reopened), level == 8);
-        assert!(is_protected(&world.state.downgraded_for(8).unwrap()));
         world.commit_unchanged(1);
         assert!(is_protected(&world.state));
     }

@@ -3,16 +3,17 @@
 use coordinator_core::limits::{OPEN_RUNS_PER_CLUSTER_MAX, TASKS_MAX};
 use coordinator_core::{
     AcquireEpoch, Actor, AgentSchedules, AgentVersion, ClockJump, Command, CommitOrigin,
-    CreateTask, CronSchedule, EndReadLease, Field, FreezeTime, Limit, MANAGEMENT_LEVEL,
-    OpenReadLease, Outcome, PendingChange, PolicySelectorTerm, RaiseLevel, ReadPurpose,
-    RecordAgent, RecordDrill, RecordSchedules, Refusal, RequestChange, RetentionRule, State,
-    TaskKind, TaskRef, TaskRunState, UpdateTask, UserRole,
+    CreateTask, CronSchedule, EndReadLease, Field, FreezeTime, Limit, OpenReadLease, Outcome,
+    PendingChange, PolicySelectorTerm, RaiseLevel, ReadPurpose, RecordAgent, RecordDrill,
+    RecordSchedules, Refusal, RequestChange, RetentionRule, State, TaskKind, TaskRef, TaskRunState,
+    UpdateTask, UserRole,
 };
 use proto_types::{Code, DrillDepth, Epoch, Level, LogIndex, LogTime};
 
 use crate::clusters::drills::{drill, signed};
 use crate::clusters::protection::protecting;
 use crate::encoding::fixtures::round_trip;
+use crate::levels::MANAGEMENT_LEVEL;
 use crate::retention::pruning::{
     activate_policies, admin, approve_and_perform, everywhere, numbers, prune, run_as, set,
 };
@@ -341,20 +342,6 @@ fn snapshot_restore_keeps_history_and_drops_tasks() {
     assert_eq!(new.backup_coverage(row), old.backup_coverage(row));
     assert!(new.newest_backup(&cluster(1)).unwrap().is_requested);
     assert!(round_trip(&new) == new);
-}
-
-#[test]
-fn downgrade_drops_tasks_but_never_drills() {
-    let mut world = busy_world();
-    let old = world.state.downgraded().unwrap();
-    assert_eq!((old.level(), old.tasks().count()), (Level::new(6), 0));
-    assert!(old.backups(&cluster(1)).map(|backup| backup.is_requested).eq([false, false]));
-    assert!(old.reads().map(|(_, lease)| lease.purpose).eq([ReadPurpose::Drill]));
-    // The decoder rejects the new rows below level 8.
-    assert!(round_trip(&old) == old);
-    let passed = signed(drill(&world, 1, DrillDepth::Validate, ""), None);
-    world.ok(Command::RecordDrill(Box::new(passed)));
-    assert!(world.state.downgraded().is_none());
 }
 
 #[test]

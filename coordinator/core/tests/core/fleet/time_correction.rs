@@ -3,10 +3,11 @@
 use coordinator_core::RetentionRule::Daily;
 use coordinator_core::{
     ClockJump, Command, ConfirmTime, CurrentTime, FreezeTime, HoldBackup, Outcome,
-    PROTECTION_LEVEL, RaiseLevel, State, TIME_CORRECTION_LEVEL,
+    PROTECTION_LEVEL, RaiseLevel, State,
 };
 use proto_types::{Level, LogTime};
 
+use crate::levels::TIME_CORRECTION_LEVEL;
 use crate::retention::pruning::{activate_policies, admin, everywhere, numbers, prune, set};
 use crate::scenario::{CommitDraft, CoreTestWorld, HOUR_MS, cluster, nodes, seq};
 

@@ -273,7 +273,7 @@ fn catalog_keeps_both_histories_in_commit_order() {
         assert_eq!(backups[1].sequence, seq(count.max(3) + 2));
         let held: Vec<_> = state.holds_of(&cluster(1)).map(|(number, _)| number).collect();
         assert_eq!(held, [backups[1].sequence]);
-        assert_eq!((state.level(), state.downgraded_for(8)), (Level::new(9), None));
+        assert_eq!(state.level(), Level::new(9));
         assert!(!fleet.is_ahead_of((state, LogIndex::new(1))));
     }
 }
@@ -328,8 +328,6 @@ fn catalog_stays_ahead_after_the_first_new_backup_is_pruned() {
     }
     assert_eq!(prune(&mut fleet.world), 2);
     assert!(fleet.is_ahead_of(fleet.snapshot()));
-    let older = fleet.world.state.downgraded_for(10).unwrap();
-    assert!(older.cluster(&cluster(1)).unwrap().skipped.is_empty());
     fleet.world.ok(begin(BundleLocation::Bucket));
     assert!(fleet.is_ahead_of(fleet.snapshot()));
 

@@ -59,9 +59,6 @@ fn recovery_keeps_old_names_and_never_reuses_them() {
         Outcome::ObjectAnnounced { generation }
     );
     assert_round_trip(&world.state);
-    let downgraded = world.state.downgraded_for(8).unwrap();
-    assert_eq!(downgraded.location().name_base, 0);
-    assert_round_trip(&downgraded);
 
     // A new agent ends the upload, which releases its object even before the review.
     world.ok(Command::AcquireEpoch(AcquireEpoch { cluster: cluster(1), instance: instance(10) }));

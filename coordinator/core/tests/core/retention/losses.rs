@@ -2,14 +2,15 @@
 
 use coordinator_core::limits::{LOSSES_MAX, ROUTINE_LOSSES_MAX};
 use coordinator_core::{
-    ClearFinding, Command, FindingKey, FindingScope, LOSS_LEVEL, Loss, NotificationType,
-    ObservedVerdict, RaiseFinding, RaiseLevel, RecordVerdicts, SetReceivers, State,
+    ClearFinding, Command, FindingKey, FindingScope, Loss, NotificationType, ObservedVerdict,
+    RaiseFinding, RaiseLevel, RecordVerdicts, SetReceivers, State,
 };
 use proto_types::Level;
 use proto_types::Severity::{self, Critical, Info, Warning};
 
 use super::pruning::{admin, numbers, prune};
 use super::safety::{back_up, keeping_days};
+use crate::levels::LOSS_LEVEL;
 use crate::scenario::{CoreTestWorld, HOUR_MS, cluster, seq};
 
 const DELETION: &str = "source-mass-deletion";
@@ -151,9 +152,6 @@ fn merged_routine_losses_keep_their_holds_and_still_expire() {
 fn user_clears_one_loss_or_all_of_a_kind() {
     let mut world = world();
     (2..5).for_each(|id| _ = world.ok(raise(DELETION, id, Warning, false)));
-    let old = world.state.downgraded_for(9).unwrap();
-    let held = Vec::from_iter(old.findings().map(|(key, it)| (key.loss, it.held.clone())));
-    assert_eq!(held, [(0, vec![seq(1), seq(2), seq(3)])]);
     admin(&mut world, "ann", clear(DELETION, 3));
     assert!(world.state.findings().map(|(key, _)| key.loss).eq([2, 4]));
     admin(&mut world, "ann", clear(DELETION, 0));
@@ -189,7 +187,6 @@ fn invariant_b6_clearing_a_loss_keeps_the_largest_backup_from_level_11() {
         admin(&mut world, "ann", clear(DELETION, largest + 3));
         prune(&mut world);
         assert_eq!(numbers(&world).contains(&largest), is_kept, "level {level}");
-        assert_eq!(world.state.downgraded_for(10).unwrap().level(), LOSS_LEVEL);
     }
 }
 

@@ -262,7 +262,7 @@ fn sabotage_delay_floor_applies_to_already_pending_changes() {
 fn deletion_of_unprotected_cluster_is_notified() {
     let mut world = world();
     world.ok(Command::RaiseLevel(coordinator_core::RaiseLevel {
-        to: coordinator_core::NOTIFICATIONS_LEVEL,
+        to: crate::levels::NOTIFICATIONS_LEVEL,
     }));
     let change_id = approve_deletion(&mut world);
     world.ok(crate::notifications::set_receivers(&["a"]));

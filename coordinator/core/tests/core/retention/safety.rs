@@ -1,8 +1,9 @@
 //! Tests that pruning never removes the last good backup: read-back verification, findings that
 //! hold backups, and shrinking backups.
 
+use coordinator_core::finding_kinds::CLUSTER_MASS_DELETION;
 use coordinator_core::{
-    Actor, AgentVersion, ClearFinding, Command, FindingKey, FindingScope, Outcome,
+    Actor, AgentVersion, ClearFinding, Command, FindingHandle, FindingKey, FindingScope, Outcome,
     PROTECTION_LEVEL, PendingChange, RaiseFinding, RaiseLevel, RecordAgent, RecordHolders, Refusal,
     RemoveBackups, RequestChange, RetentionRule, SequenceRange, State,
 };
@@ -82,11 +83,6 @@ fn removal(runs: &[(u64, u64)], verified: &[(u64, u64)]) -> Command {
 fn current_agent() -> Command {
     let agent = Some(AgentVersion { version: "0.2.0".to_owned(), level: PROTECTION_LEVEL });
     Command::RecordAgent(RecordAgent { cluster: cluster(1), agent })
-}
-
-fn mass_deletion(world: &CoreTestWorld) -> Option<RaiseFinding> {
-    let cluster = world.state.cluster(&cluster(1)).unwrap();
-    world.state.mass_deletion(cluster).map(|(finding, _)| finding)
 }
 
 fn last_good(world: &CoreTestWorld) -> Option<u64> {
@@ -209,23 +205,21 @@ fn invariant_b6_slow_deletion_is_held_without_the_agent() {
     let mut world = keeping_days(1);
     back_up(&mut world, 24, 20);
     for items in [16, 12, 8] {
-        assert_eq!(mass_deletion(&world), None);
         prune(&mut world);
         back_up(&mut world, 24, items);
     }
-    let finding = mass_deletion(&world).expect("more than half is gone");
-    assert_eq!(finding.held, [seq(2), seq(4)]);
-    let mut upgraded = world.clone();
-    upgraded.ok(current_agent());
-    assert_eq!(mass_deletion(&upgraded), None, "a current agent applies its own threshold");
+    prune(&mut world);
+    assert_eq!(numbers(&world), [2, 5]);
 
-    world.ok(finding.clone().into());
+    // Coordinators up to 0.5.0 stored this finding for older agents.
+    let finding = FindingHandle::of_cluster(&CLUSTER_MASS_DELETION, cluster(1));
+    world.ok(RaiseFinding { held: vec![seq(2)], ..finding.raise("more than half is gone") }.into());
     (0..3).for_each(|_| back_up(&mut world, 24 * 40, 8));
     prune(&mut world);
-    assert_eq!(numbers(&world), [2, 4, 8]);
-    admin(&mut world, "ann", clear(finding.key));
+    assert_eq!(numbers(&world), [2, 8]);
+    admin(&mut world, "ann", finding.clear());
     prune(&mut world);
-    assert_eq!((numbers(&world), mass_deletion(&world)), (vec![8], None));
+    assert_eq!(numbers(&world), [8]);
 }
 
 #[test]
@@ -242,7 +236,7 @@ fn moderate_shrinking_keeps_one_backup_for_a_month() {
     }
     back_up(&mut world, 24, 70);
     prune(&mut world);
-    assert_eq!((numbers(&world), mass_deletion(&world)), (vec![7], None));
+    assert_eq!(numbers(&world), [7]);
 }
 
 #[test]
