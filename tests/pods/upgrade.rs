@@ -53,7 +53,7 @@ impl Drop for StopOnDrop<'_> {
 fn rolling_upgrade_and_rollback_fail_no_write() {
     let Some(scenario) = Scenario::start() else { return };
     let Some(next_image) = or_skip(scenario.cluster().load_image("next")) else { return };
-    scenario.start_fleet(3, "--set upgrade.levelMax=7");
+    scenario.start_fleet(3, "--set upgrade.levelMax=11");
     scenario.protect_cluster("");
     let voters = scenario.voters();
     let images =
@@ -62,7 +62,7 @@ fn rolling_upgrade_and_rollback_fail_no_write() {
     let assert_rolled_out = || {
         scenario.run("kubectl -n strongroom rollout status statefulset/strongroom");
         scenario.await_voters(3);
-        assert_eq!(scenario.json("strongroom status")["level"], 7);
+        assert_eq!(scenario.json("strongroom status")["level"], 11);
         assert_eq!(scenario.voters(), voters);
     };
 
@@ -82,7 +82,7 @@ fn rolling_upgrade_and_rollback_fail_no_write() {
 
         let started = Instant::now();
         let image = next_image.values();
-        scenario.install_coordinators(&format!("--wait --set upgrade.levelMax=7,{image}"));
+        scenario.install_coordinators(&format!("--wait --set upgrade.levelMax=11,{image}"));
         assert_rolled_out();
         scenario.report(&format!("upgraded in {:.0?}", started.elapsed()));
         assert_eq!(images().matches(":next-").count(), 3);
@@ -95,10 +95,6 @@ fn rolling_upgrade_and_rollback_fail_no_write() {
     });
     scenario.report(&format!("{results:.1?}"));
     assert!(results.iter().all(|(_, writes)| writes.count > 3 && writes.failures.is_empty()));
-
-    // Without the cap, the level rises.
-    scenario.install_coordinators("--wait --reset-values");
-    scenario.until_json("strongroom status", |status| status["level"].as_u64() > Some(7));
 }
 
 #[test]

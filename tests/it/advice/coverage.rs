@@ -15,7 +15,7 @@ const EXCEPTIONS: [(&str, &str); 6] = [
     ),
     ("bundles-absent", "a person must find an export, or the bucket's earlier versions"),
     ("bucket-occupied", "a person must choose a directory; the runbook's test runs the command"),
-    ("cluster-mass-deletion", "only agents of older releases cause it"),
+    ("cluster-mass-deletion", "only older releases raise it"),
     ("controller-restore-failed", "a person must fix the cause, and the agent then retries"),
     ("source-not-ready", "a person must read the server's log"),
 ];

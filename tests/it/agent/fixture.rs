@@ -227,7 +227,7 @@ impl AgentFixture {
         let request = v1::OpenAgentSessionRequest {
             write_id: Some(self.agent.write_id()),
             instance_id: vec![1; 16].into(),
-            agent: None,
+            agent: Some(tests::protocol::raw_cluster::agent_version()),
         };
         let response = self.agent.backup(&self.fleet.address(1)).open_agent_session(request).await;
         response.unwrap().into_inner().epoch

@@ -223,13 +223,10 @@ async fn kept_bucket_keeps_the_previous_key_in_use() {
     until_true("the rotation ends", async || key_status().await["rotating"] == false).await;
 }
 
-/// Restores a snapshot at `level` on a coordinator without `[bucket]`. Returns whether the finding
-/// `restored` warns that the bucket will be emptied.
-async fn warns_of_emptied_bucket(level: u16) -> bool {
+#[tests::simulated(second_tier)]
+async fn restore_without_the_bucket_warns_that_it_is_unclaimed() {
     let bucket = tempfile::tempdir().expect("a directory");
     let mut fleet = fleet_with_bucket(bucket.path());
-    let pin = format!("[upgrade]\nlevel_max = {level}\n[snapshots]");
-    fleet.node(1).edit_config("[snapshots]", &pin);
     start(&mut fleet).await;
     move_to_bucket(&fleet).await;
     let agent = agent_of(&fleet).await;
@@ -243,15 +240,4 @@ async fn warns_of_emptied_bucket(level: u16) -> bool {
     let findings = fleet.status(1).await.findings;
     let restored = findings.iter().find(|it| it.kind == "restored").expect("a finding");
     assert!(restored.message.contains("could not claim the bucket"), "{}", restored.message);
-    restored.message.contains("deletes the backups from the bucket")
-}
-
-#[tests::simulated(second_tier)]
-async fn unclaimed_restore_warns_that_level_10_empties_the_bucket() {
-    assert!(warns_of_emptied_bucket(10).await);
-}
-
-#[tests::simulated(second_tier)]
-async fn unclaimed_restore_does_not_warn_of_deletion_at_level_11() {
-    assert!(!warns_of_emptied_bucket(11).await);
 }

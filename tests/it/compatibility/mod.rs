@@ -3,5 +3,5 @@
 mod cli;
 mod newer_formats;
 mod releases;
-mod skew;
+mod stored_fleets;
 mod upgrade;

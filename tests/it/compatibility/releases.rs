@@ -1,5 +1,5 @@
-//! Mixed-version tests. Released coordinators are upgraded one at a time under writes while agents
-//! and users keep the released binary. The new build must also read the data that the release
+//! Mixed-version tests. Coordinators of the previous release are upgraded one at a time under writes
+//! while agents and users keep its binary. The new build must also read the data that every release
 //! wrote.
 
 use std::fs::File;
@@ -10,7 +10,6 @@ use tests::cli::clear_inherited_env;
 use tests::fleet::NODES;
 use tests::host::binary::strongroom;
 use tests::host::released;
-use tests::host::released::{LEVEL_0_2_0, ReleasedVersion};
 use tests::host::tree::{Tree, assert_same};
 use tests::skip::{faketime, skip};
 use tests::wait::until;
@@ -31,10 +30,8 @@ async fn restored(agent: &Agent, cli: &Cli, which: [&str; 2], to: &Path) -> Tree
 
 #[tests::second_tier(flavor = "multi_thread")]
 async fn compatibility_a_released_fleet_upgrades_under_writes() {
-    for release in
-        released::for_mixed_fleets("compatibility_a_released_fleet_upgrades_under_writes")
-    {
-        upgrade_from(release).await;
+    if let Some(old) = released::previous("compatibility_a_released_fleet_upgrades_under_writes") {
+        upgrade_from(old).await;
     }
 }
 
@@ -44,13 +41,12 @@ async fn compatibility_a_released_fleet_keeps_backups_until_policy_applies() {
     if let Err(reason) = faketime() {
         return skip(test, &reason);
     }
-    for release in released::for_mixed_fleets(test) {
-        first_policy_after(&release.program).await;
+    if let Some(old) = released::previous(test) {
+        first_policy_after(old).await;
     }
 }
 
-async fn upgrade_from(release: &ReleasedVersion) {
-    let old = release.program.as_path();
+async fn upgrade_from(old: &Path) {
     let mut fleet = Fleet::prepare(TestFleetSettings::default());
     NODES.into_iter().for_each(|id| fleet.node_mut(id).set_program(old));
     fleet.start_and_wait().await;
@@ -66,14 +62,7 @@ async fn upgrade_from(release: &ReleasedVersion) {
         Agent::enroll_with_cli(old_cli.clone(), &fleet, "harbour", &source, &tables).await;
     assert_eq!(agent.backup().await, 1);
     let first = Tree::read(&source);
-
-    // Coordinators before 0.2.0 cannot record a restore, which only causes a warning.
-    let (kek, to) = (agent.kek(), fleet.scratch("from-old"));
-    let arguments = ["restore", "harbour", "--to", text(&to), "--kek", text(&kek)];
-    let warnings = Cli::finish(new_cli.table_command(&arguments)).await.success().stderr;
-    let expected = usize::from(release.level < LEVEL_0_2_0);
-    assert_eq!(warnings.matches("runs an older release").count(), expected, "{warnings}");
-    assert_same(&first, &Tree::read(&to));
+    assert_same(&first, &restored(&agent, &new_cli, NEWEST, &fleet.scratch("from-old")).await);
 
     // Save a snapshot and an export with the old binary.
     let files = fleet.scratch("files");
@@ -85,9 +74,9 @@ async fn upgrade_from(release: &ReleasedVersion) {
     let leader = fleet.leader().await;
     let [one, other] = Fleet::others(leader);
     let new = strongroom();
-    // Leadership moves from an old binary to a new one and back. One node is downgraded and leads
-    // before the last is upgraded, which is possible until the feature level rises.
-    let steps = [(one, &*new), (leader, &*new), (one, old), (one, &*new), (other, &*new)];
+    // Leadership moves from an old binary to a new one and back. One node is rolled back and leads
+    // after all were upgraded.
+    let steps = [(one, &*new), (leader, &*new), (other, &*new), (one, old), (one, &*new)];
     for (number, (node, program)) in (2..).zip(steps) {
         writing.redirect_to(Fleet::others(node)[0]).await;
         assert!(fleet.node_mut(node).stop().await.success());

@@ -1,8 +1,6 @@
-//! Tests rolling upgrades, one coordinator at a time, to a higher feature level (the version of the
-//! replicated state). The old binary is a released one. It is either capped with
-//! `upgrade.level_max`, or runs uncapped against a level that no release has.
+//! Tests upgrades that involve the feature level (the version of the replicated state): from a
+//! fleet that is pinned below the running level, and to a level that no release has.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -15,22 +13,13 @@ use proto_types::{Code, Level};
 use tests::fleet::NODES;
 use tests::host::binary::strongroom;
 use tests::host::released;
-use tests::host::released::ReleasedVersion;
-use tests::protocol::client::{TestPrincipal, assert_refused};
+use tests::protocol::client::TestPrincipal;
 use tests::protocol::test_bundles::TestFileContent;
 use tests::wait::until_true;
 use tests::{Cli, Fleet, GrpcResultExt, RawCluster, TestFleetSettings};
 use tokio::task::JoinHandle;
 
 use crate::raft::in_process::InProcessCoordinator;
-
-const LEVEL_CAP_CONFIG: &str = "[upgrade]\nlevel_max = 1\n";
-
-/// Sends `ConfirmTime`, a command that requires level 2.
-async fn confirm_time(admin: &TestPrincipal, address: &str) -> Result<(), proto::ApiError> {
-    let request = v1::ConfirmTimeRequest { write_id: Some(admin.write_id()) };
-    admin.fleet(address).confirm_time(request).await.answer().map(drop)
-}
 
 /// A background task that continuously sends sequential writes to a selectable node.
 pub(crate) struct BackgroundWriter {
@@ -94,110 +83,59 @@ async fn write(
 }
 
 #[tests::second_tier(flavor = "multi_thread")]
-async fn upgrade_one_node_at_a_time_fails_no_write() {
-    for release in released::for_mixed_fleets("upgrade_one_node_at_a_time_fails_no_write") {
-        rise_from_the_first_level(&release.program).await;
-    }
-}
-
-async fn rise_from_the_first_level(old: &Path) {
-    let newest = u32::from(Level::NEWEST.get());
-    let settings =
-        TestFleetSettings { extra: LEVEL_CAP_CONFIG.to_owned(), ..TestFleetSettings::default() };
+async fn upgraded_coordinator_waits_while_a_pinned_fleet_serves() {
+    let test = "upgraded_coordinator_waits_while_a_pinned_fleet_serves";
+    let Some(old) = released::previous(test) else { return };
+    let pin = "[upgrade]\nlevel_max = 10\n";
+    let settings = TestFleetSettings { extra: pin.to_owned(), ..TestFleetSettings::default() };
     let mut fleet = Fleet::prepare(settings);
     NODES.into_iter().for_each(|id| fleet.node_mut(id).set_program(old));
     fleet.start_and_wait().await;
+    fleet.status_when("level 10", |status| status.level == 10).await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
     let mut backups =
         vec![cluster.backup(&fleet.address(1), &[TestFileContent::file("a", b"1")]).await];
-    let admin = fleet.user(Role::Admin);
-    assert_eq!(fleet.status(1).await.level, 1);
-    let refused = confirm_time(&admin, &fleet.address(1)).await;
-    assert!(refused.is_err(), "an older program does not know it");
 
-    let writing = BackgroundWriter::begin(&fleet, 3);
-    // Upgrade the leader second, so that leadership passes from an old binary to a new one and from
-    // a new one to an old one.
-    let leader = fleet.leader().await;
-    let [first, last] = Fleet::others(leader);
-    for node in [first, leader, last] {
-        writing.redirect_to(Fleet::others(node)[0]).await;
-        assert!(fleet.node_mut(node).stop().await.success());
-        fleet.node(node).edit_config(LEVEL_CAP_CONFIG, "");
-        fleet.node_mut(node).set_program(&strongroom());
-        let other = fleet.address(Fleet::others(node)[1]);
-        backups.push(
-            cluster
-                .backup(&other, &[TestFileContent::file("a", &[u8::try_from(node).unwrap()])])
-                .await,
-        );
-        fleet.start_node(node).await;
-        fleet.caught_up(node).await;
-        if node != last {
-            assert_eq!(fleet.status(node).await.level, 1, "after node {node}");
-            assert!(read_home_file(&fleet, node).contains("version 1\n"));
-        }
-        if node == leader {
-            let names = format!("coordinator {last} ");
-            let refused = confirm_time(&admin, &fleet.address(first)).await;
-            // The error depends on the leader's version. A new leader names the node that is still
-            // old.
-            let error = refused.expect_err("one is left");
-            assert_eq!(error.code(), expected_level_error(&fleet, last).await, "{error}");
-            if error.code() == Code::LevelTooLow {
-                assert_refused(
-                    "too early",
-                    Err::<(), _>(error),
-                    Code::LevelTooLow,
-                    &[names.as_str()],
-                );
-            }
-        }
-    }
-    until_true("the level rises", async || fleet.status(1).await.level == newest).await;
-    assert!(writing.end().await > 10);
-    confirm_time(&admin, &fleet.address(2)).await.expect("level 2 has it");
-    for node in NODES {
-        fleet.caught_up(node).await;
-        assert!(
-            read_home_file(&fleet, node).contains(&format!("version {newest}\nupgrade none\n")),
-            "{}",
-            read_home_file(&fleet, node)
-        );
-    }
-    crate::raft::restart::assert_all_nodes_serve(&fleet, &cluster, &backups).await;
-
-    // The old binary refuses to start on the upgraded data directory and does not modify it.
-    assert!(fleet.node_mut(2).stop().await.success());
-    fleet.node_mut(2).set_program(old);
-    fleet.node(2).edit_config("[tls]", &format!("{LEVEL_CAP_CONFIG}[tls]"));
-    let mut command = fleet.node(2).command();
+    assert!(fleet.node_mut(1).stop().await.success());
+    fleet.node_mut(1).set_program(&strongroom());
+    let mut command = fleet.node(1).command();
     command.args(["--output", "json"]);
-    let done = Cli::finish(command).await;
-    let version = format!("version {newest}");
-    let parts = [version.as_str(), " up to "];
-    done.assert_refused("an older program", Code::UnsupportedVersion, &parts);
-    fleet.node(2).edit_config(LEVEL_CAP_CONFIG, "");
-    fleet.node_mut(2).set_program(&strongroom());
-    fleet.start_node(2).await;
-    fleet.caught_up(2).await;
+    Cli::finish(command).await.assert_refused("a pin", Code::InvalidConfig, &["upgrade.level_max"]);
+    fleet.node(1).edit_config(pin, "");
+    fleet.node_mut(1).start();
+    let (admin, log) = (fleet.user(Role::Admin), fleet.node(1).log());
+    let reason = "supports only level 10";
+    log.wait_for("waiting", |event| event.field("message").contains(reason)).await;
+    until_true("its error has the reason", async || {
+        let request = v1::GetStatusRequest { stale: false, brief: true };
+        let answer = admin.fleet(&fleet.address(1)).get_status(request).await.answer();
+        let error = answer.expect_err("it must not serve");
+        error.code() == Code::Unavailable && error.message().contains(reason)
+    })
+    .await;
 
-    // It also cannot join a fleet at a higher level.
-    let joining = fleet.add_node().await;
-    let status = fleet.node_mut(joining).wait_for_exit().await;
-    assert_eq!(status.code(), Some(i32::from(Code::UnsupportedVersion.exit_code())));
-    let log = fleet.node(joining).log().tail();
-    assert!(
-        log.contains("error[UNSUPPORTED_VERSION]") && log.contains(&format!("level {newest},")),
-        "{log}"
-    );
-    assert!(log.contains("upgrade.level_max"), "{log}");
-}
+    // As the leader, it yields to a coordinator that can serve.
+    until_true("it has led", async || {
+        let request = v1::TransferLeaderRequest { node_id: 1, ..Default::default() };
+        // The request fails if the leadership moves on before it is answered.
+        let _ = admin.fleet(&fleet.address(2)).transfer_leader(request).await;
+        !log.named("leadership_leaves_for_older").is_empty()
+    })
+    .await;
+    fleet.status_when("an old leader", |status| status.leader_id > 1).await;
+    // It also completes their quorum.
+    assert!(fleet.node_mut(3).stop().await.success());
+    fleet.status_when("node 2 leads", |status| status.leader_id == 2).await;
+    backups.push(cluster.backup(&fleet.address(2), &[TestFileContent::file("a", b"2")]).await);
+    fleet.start_node(3).await;
 
-/// Returns the error code for a command above the fleet's level. It depends on the leader, because
-/// an old one does not know the command.
-async fn expected_level_error(fleet: &Fleet, old: u64) -> Code {
-    if fleet.leader().await == old { Code::UnsupportedVersion } else { Code::LevelTooLow }
+    assert!(fleet.node_mut(1).stop().await.success());
+    assert!(read_home_file(&fleet, 1).contains("version 10\n"));
+    fleet.node(1).edit_config("[tls]", &format!("{pin}[tls]"));
+    fleet.node_mut(1).set_program(old);
+    fleet.start_node(1).await;
+    assert_eq!(fleet.status(1).await.level, 10);
+    crate::raft::restart::assert_all_nodes_serve(&fleet, &cluster, &backups).await;
 }
 
 fn read_home_file(fleet: &Fleet, node: u64) -> String {
@@ -217,22 +155,8 @@ fn start_next(fleet: &Fleet, node: u64) -> InProcessCoordinator {
 
 #[tests::second_tier(flavor = "multi_thread")]
 async fn upgrade_to_a_simulated_feature_level_prevents_downgrade() {
-    let test = "upgrade_to_a_simulated_feature_level_prevents_downgrade";
-    for release in released::for_mixed_fleets(test) {
-        rise_to_the_next_level(release).await;
-    }
-}
-
-async fn rise_to_the_next_level(release: &ReleasedVersion) {
-    let (old, released) = (release.program.as_path(), u32::from(release.level.get()));
     let (newest, next) = (u32::from(Level::NEWEST.get()), u32::from(NEXT.get()));
-    let mut fleet = Fleet::prepare(TestFleetSettings::default());
-    NODES.into_iter().for_each(|id| fleet.node_mut(id).set_program(old));
-    fleet.start_and_wait().await;
-    until_true("the fleet reaches the release's level", async || {
-        fleet.status(1).await.level == released
-    })
-    .await;
+    let mut fleet = Fleet::start().await;
     let writing = BackgroundWriter::begin(&fleet, 3);
     let mut running = Vec::new();
     for node in NODES {
@@ -250,7 +174,7 @@ async fn rise_to_the_next_level(release: &ReleasedVersion) {
         .await;
         if node != 3 {
             assert!(
-                read_home_file(&fleet, node).contains(&format!("version {released}\n")),
+                read_home_file(&fleet, node).contains(&format!("version {newest}\n")),
                 "not before all"
             );
         }
@@ -261,18 +185,13 @@ async fn rise_to_the_next_level(release: &ReleasedVersion) {
     }
     assert!(writing.end().await > 10);
 
-    // The next release restarts at its level. Both the released binary and the current one reject
-    // the data directory.
+    // The next release restarts at its level, and the current one rejects the data directory.
     running.remove(0).stop().await;
-    for (program, knows) in [(old, released), (&strongroom(), newest)] {
-        let (version, known) = (format!("version {next}"), format!(" up to {knows}"));
-        fleet.node_mut(1).set_program(program);
-        let mut command = fleet.node(1).command();
-        command.args(["--output", "json"]);
-        let parts = [version.as_str(), known.as_str()];
-        let done = Cli::finish(command).await;
-        done.assert_refused("an older program", Code::UnsupportedVersion, &parts);
-    }
+    let (version, known) = (format!("version {next}"), format!(" up to {newest}"));
+    let mut command = fleet.node(1).command();
+    command.args(["--output", "json"]);
+    let parts = [version.as_str(), known.as_str()];
+    Cli::finish(command).await.assert_refused("an older program", Code::UnsupportedVersion, &parts);
     running.push(start_next(&fleet, 1));
     until_true("it is back", async || {
         fleet.status(2).await.nodes.iter().all(|node| node.reachable)

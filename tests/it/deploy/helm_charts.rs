@@ -261,7 +261,7 @@ fn helm_coordinator_settings_refer_to_mounted_secrets() {
         let text = config_file(&objects, COORDINATOR, "pod.json");
         let config: Value = serde_json::from_str(text).expect("pod.json is JSON");
         assert_eq!(config["external_from_load_balancer"], true);
-        assert_eq!(config["settings"]["upgrade"], json!({"level_max": 7}));
+        assert_eq!(config["settings"]["upgrade"], json!({"level_max": 11}));
         assert_eq!(config["settings"]["limits"]["cluster_bytes_max"], 10_737_418_240_u64);
         let directory = "/etc/strongroom-snapshots-credentials";
         let snapshots = json!({"to": "s3://backups/snapshots", "schedule": "30 2 * * *",

@@ -40,7 +40,8 @@ async fn requests_wait_until_a_new_fleet_is_initialized() {
 
     let mut client = EnrolmentClient::new(channel.clone());
     let save_snapshot = async {
-        let request = v1::SaveSnapshotRequest::default();
+        let level_max = proto_types::Level::NEWEST.get().into();
+        let request = v1::SaveSnapshotRequest { level_max, ..Default::default() };
         let mut parts = status.save_snapshot(request).await.unwrap().into_inner();
         let mut bytes = Vec::new();
         while let Some(message) = parts.message().await.unwrap() {
@@ -64,15 +65,4 @@ async fn requests_wait_until_a_new_fleet_is_initialized() {
         snapshot.windows(root.len()).any(|bytes| *bytes == root[..]),
         "the snapshot has the CA"
     );
-}
-
-#[tests::simulated]
-async fn fleet_whose_level_cannot_record_the_ca_serves_requests() {
-    let mut fleet = prepare().await;
-    let host = &mut fleet.hosts[0];
-    let config = host.text("coordinator.toml") + "\n[upgrade]\nlevel_max = 1\n";
-    std::fs::write(host.directory().join("coordinator.toml"), config).unwrap();
-    host.start();
-    fleet.wait_until_serving().await;
-    fleet.json(0, &["cluster", "register", "harbour", "--signing-key", &"11".repeat(32)]).await;
 }

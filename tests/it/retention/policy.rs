@@ -3,9 +3,8 @@
 
 use std::path::Path;
 
-use coordinator_core::RETENTION_LEVEL;
 use proto::identity::{Principal as Who, Role};
-use proto_types::{Code, Level};
+use proto_types::Code;
 use serde_json::json;
 use tests::fleet::NODES;
 use tests::fleet::bootstrapped::{BootstrappedFleet, CoordinatorHost};
@@ -68,21 +67,13 @@ pub(crate) async fn first_policy_after(old: &Path) {
     let file = fleet.scratch("files").join("fleet.yaml");
     std::fs::write(&file, FLEET).expect("written");
     let (file, label) = (text(&file), ["cluster", "label", "harbour", "env=prod"]);
-    let predates_retention = fleet.status(1).await.level < u32::from(RETENTION_LEVEL.get());
     for node in NODES {
-        if node == 3 && predates_retention {
-            fleet.make_leader(1).await;
-            let early = ann.run(&label).await;
-            early.assert_refused("one is still old", Code::LevelTooLow, &[]);
-        }
         assert!(fleet.node_mut(node).stop().await.success());
         fleet.node_mut(node).set_program(&tests::host::binary::strongroom());
         without_grace(&fleet, node);
         fleet.start_node(node).await;
         fleet.caught_up(node).await;
     }
-    let newest = u32::from(Level::NEWEST.get());
-    until_true("the level rises", async || fleet.status(1).await.level == newest).await;
     assert!(text_output(&ann, &["policy", "show"]).await.starts_with("no retention policy"));
 
     let failed = ann.run(&["policy", "apply", file]).await;

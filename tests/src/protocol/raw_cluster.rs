@@ -7,7 +7,7 @@ use bundle::{BundleIdentity, Kek, Keyring, RecoveryPublic, SigningKey};
 use bytes::Bytes;
 use proto::identity::{Principal as Who, Role};
 use proto::{ApiError, v1};
-use proto_types::{BackupStatement, BundleId, ClusterId, Epoch, FleetId, Sequence};
+use proto_types::{BackupStatement, BundleId, ClusterId, Epoch, FleetId, Level, Sequence};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -24,6 +24,12 @@ const TTL_MS: u64 = 3_600_000;
 /// Number of attempts to open a lease. A coordinator that finds no leader gives up after a few
 /// seconds.
 const LEASE_TRIES: u32 = 3;
+
+/// Returns the version that a current agent reports.
+pub fn agent_version() -> v1::AgentVersion {
+    let version = env!("CARGO_PKG_VERSION").to_owned();
+    v1::AgentVersion { version, level: Level::NEWEST.get().into() }
+}
 
 /// Repeats a request while it fails with a retryable error.
 async fn retry_transient<T>(
@@ -125,7 +131,7 @@ impl RawCluster {
         let request = v1::OpenAgentSessionRequest {
             write_id: Some(self.party.write_id()),
             instance_id: Bytes::copy_from_slice(&self.instance),
-            agent: None,
+            agent: Some(agent_version()),
         };
         let session = self.party.backup(address).open_agent_session(request).await.answer()?;
         self.epoch = session.epoch;

@@ -21,6 +21,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Once;
 
+use coordinator::AppliedStateObserver;
 use futures::future::LocalBoxFuture;
 use proto::env::Env;
 use proto_types::env::{Clock, SystemClock};
@@ -43,6 +44,7 @@ const NICENESS: i32 = 10;
 
 thread_local! {
     static CURRENT: RefCell<Option<Rc<Scenario>>> = const { RefCell::new(None) };
+    static OBSERVER: RefCell<Option<AppliedStateObserver>> = const { RefCell::new(None) };
 }
 
 /// The simulation in which the current thread's test runs.
@@ -72,6 +74,11 @@ pub fn is_simulated() -> bool {
 /// system's.
 pub fn env() -> Env {
     current().map_or_else(Env::system, |scenario| scenario.env.clone())
+}
+
+/// Shows `observer` the states of every simulated coordinator that starts from now on.
+pub fn observe_states(observer: AppliedStateObserver) {
+    OBSERVER.set(Some(observer));
 }
 
 /// Returns the URL of a bucket in an existing directory. In a simulation, it lacks multipart uploads, so

@@ -128,6 +128,7 @@ fn run_coordinator(
     let storage = StorageBackends {
         driver: Driver::Inline,
         open_ledger: |_| Ok(Arc::new(MemoryLedger::new())),
+        witness: super::OBSERVER.with_borrow(Clone::clone),
         ..StorageBackends::system()
     };
     Box::pin(async move {
