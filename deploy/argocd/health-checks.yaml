@@ -5,11 +5,10 @@ kind: ConfigMap
 metadata:
   name: argocd-cm
 data:
-  resource.customizations.health.strongroom.internal_NamespaceRestore: &script |
+  resource.customizations.health.strongroom.internal_NamespaceRestore: |
     local status = obj.status or {}
     local results = {Succeeded = "Healthy", Planned = "Healthy", Failed = "Degraded"}
     return {
       status = results[status.phase or "Pending"] or "Progressing",
       message = status.message or "Waiting for the strongroom agent",
     }
-  resource.customizations.health.strongroom.internal_Restore: *script

@@ -23,9 +23,6 @@ sources:
 # You also opt in each namespace. See docs/restore-requests.md.
 restoreRequests:
   enabled: false
-  # Whether to also install the resource under its former name, Restore, which clashes with Velero's.
-  # By default, it is installed unless the cluster has Velero.
-  # legacyKind: false
 
 # A full scan every night, in addition to the backup after each change.
 backups:

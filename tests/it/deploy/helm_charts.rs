@@ -115,13 +115,9 @@ fn helm_templates_depend_only_on_values() {
     for chart in [COORDINATOR, AGENT] {
         let entries = walkdir::WalkDir::new(chart_path(chart).join("templates"));
         for entry in entries.into_iter().flatten().filter(|entry| entry.file_type().is_file()) {
-            // These kinds decide only whether the hooks and the `Restore` CRD are rendered.
-            let mut text = read(entry.path());
-            for kind in
-                ["apps/v1/StatefulSet", "velero.io/v1/Restore", "strongroom.internal/v1/Restore"]
-            {
-                text = text.replace(&format!(".Capabilities.APIVersions.Has \"{kind}\""), "");
-            }
+            // This kind decides only whether the hooks are rendered.
+            let text = read(entry.path())
+                .replace(".Capabilities.APIVersions.Has \"apps/v1/StatefulSet\"", "");
             let found = forbidden.iter().find(|word| text.contains(**word));
             assert_eq!(found, None, "{}", entry.path().display());
         }

@@ -182,7 +182,7 @@ metadata:
   name: strongroom-restores-admin
   labels: {rbac.authorization.k8s.io/aggregate-to-admin: "true"}
 rules:
-  - {apiGroups: [strongroom.internal], resources: [namespacerestores, restores], verbs: [create, delete, deletecollection, patch, update]}
+  - {apiGroups: [strongroom.internal], resources: [namespacerestores], verbs: [create, delete, deletecollection, patch, update]}
 ---
 # The role `view` is left out, because a plan names Secrets and their keys.
 apiVersion: rbac.authorization.k8s.io/v1
@@ -191,4 +191,4 @@ metadata:
   name: strongroom-restores-read
   labels: {rbac.authorization.k8s.io/aggregate-to-edit: "true"}
 rules:
-  - {apiGroups: [strongroom.internal], resources: [namespacerestores, restores], verbs: [get, list, watch]}
+  - {apiGroups: [strongroom.internal], resources: [namespacerestores], verbs: [get, list, watch]}

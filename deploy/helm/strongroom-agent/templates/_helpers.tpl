@@ -88,9 +88,3 @@ subjects:
   "settings" $settings
   | toPrettyJson -}}
 {{- end }}
-
-{{/* Not empty if the chart installs the kind Restore, which takes over `kubectl get restores` from Velero. */}}
-{{- define "strongroom-agent.installsLegacyKind" -}}
-{{- $setting := dig "restoreRequests" "legacyKind" nil .Values.AsMap -}}
-{{- if kindIs "bool" $setting | ternary $setting (not (.Capabilities.APIVersions.Has "velero.io/v1/Restore")) }}true{{ end -}}
-{{- end }}

@@ -8,8 +8,8 @@ Each template lists the rules for one source, by namespace. The key "*" has the 
   # The UID of this namespace identifies the cluster.
   - {apiGroups: [""], resources: [namespaces], resourceNames: [kube-system], verbs: [get]}
   {{- if .restore_requests }}
-  - {apiGroups: [strongroom.internal], resources: [namespacerestores, restores], verbs: [list, watch]}
-  - {apiGroups: [strongroom.internal], resources: [namespacerestores/status, restores/status], verbs: [patch]}
+  - {apiGroups: [strongroom.internal], resources: [namespacerestores], verbs: [list, watch]}
+  - {apiGroups: [strongroom.internal], resources: [namespacerestores/status], verbs: [patch]}
   - {apiGroups: [""], resources: [events], verbs: [create]}
   - {apiGroups: [""], resources: [serviceaccounts], resourceNames: [strongroom-restore], verbs: [impersonate]}
   {{- end }}

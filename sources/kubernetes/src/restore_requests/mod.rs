@@ -27,7 +27,7 @@ use tokio::runtime::Handle;
 use self::job::RequestContext;
 use self::ledger::LedgerFile;
 use self::queue::RequestQueue;
-use self::resource::{GROUP, RequestKind};
+use self::resource::{GROUP, request_kind};
 use self::status::RestoreStatus;
 use crate::api::list::{ListEvent, ListSelector, Lister};
 use crate::api::watch_request::{WatchUpdate, watch};
@@ -44,11 +44,11 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 
 /// Returns the cluster-wide RBAC rules that an agent needs to run requests.
 pub(crate) fn rbac_rules() -> [Value; 4] {
-    let kinds = RequestKind::ALL.map(|kind| kind.served().plural);
-    let statuses = kinds.clone().map(|plural| plural + "/status");
+    let plural = request_kind().plural;
+    let status = format!("{plural}/status");
     [
-        json!({"apiGroups": [GROUP], "resources": kinds, "verbs": ["list", "watch"]}),
-        json!({"apiGroups": [GROUP], "resources": statuses, "verbs": ["patch"]}),
+        json!({"apiGroups": [GROUP], "resources": [plural], "verbs": ["list", "watch"]}),
+        json!({"apiGroups": [GROUP], "resources": [status], "verbs": ["patch"]}),
         json!({"apiGroups": [""], "resources": ["events"], "verbs": ["create"]}),
         json!({"apiGroups": [""], "resources": ["serviceaccounts"], "resourceNames": [ACCOUNT],
             "verbs": ["impersonate"]}),
@@ -87,9 +87,9 @@ pub(crate) fn start(config: &KubernetesConfig, agent: &GuardContext<'_>) {
             let (own, now) = (context.clone(), context.env.clock.now());
             context.env.blocking("begin a ledger", move || own.ledger.update(now, |_| ())).await
         };
-        let watches = join_all(RequestKind::ALL.map(|kind| watch_requests(&context, kind, &queue)));
+        let watcher = watch_requests(&context, &queue);
         let all =
-            async { tokio::join!(watches, workers, explain_waits(&context, &queue), begin_ledger) };
+            async { tokio::join!(watcher, workers, explain_waits(&context, &queue), begin_ledger) };
         context.stop.run_until_cancelled(all).await;
     };
     agent.env.spawn.task("serve restore requests", Box::pin(serve));
@@ -145,19 +145,16 @@ async fn explain_waits(context: &RequestContext, queue: &Mutex<RequestQueue>) {
     }
 }
 
-async fn watch_requests(context: &RequestContext, kind: RequestKind, queue: &Mutex<RequestQueue>) {
+async fn watch_requests(context: &RequestContext, queue: &Mutex<RequestQueue>) {
     let failures = RetryLog::new("watch of restore requests", context.env.clock.clone());
     let mut delays = retry_delays(RETRY_DELAY, RETRY_DELAY_MAX);
     loop {
-        let Err(failure) = list_and_watch(context, kind, queue, &failures).await;
-        let is_absent = kind == RequestKind::Restore
-            && matches!(failure, ApiFailure::NotFound | ApiFailure::Forbidden { .. });
-        if !failures.is_failing() && !is_absent {
+        let Err(failure) = list_and_watch(context, queue, &failures).await;
+        if !failures.is_failing() {
             delays = retry_delays(RETRY_DELAY, RETRY_DELAY_MAX);
         }
         match failure {
             ApiFailure::Gone => {}
-            _ if is_absent => {}
             ApiFailure::NotFound => failures.failed(
                 failure.code(),
                 &"the cluster has no NamespaceRestore CRD: apply deploy/kubernetes/restore-crd.yaml",
@@ -170,23 +167,22 @@ async fn watch_requests(context: &RequestContext, kind: RequestKind, queue: &Mut
 
 async fn list_and_watch(
     context: &RequestContext,
-    kind: RequestKind,
     queue: &Mutex<RequestQueue>,
     failures: &RetryLog,
 ) -> Result<Infallible, ApiFailure> {
     let api = KubeApi::connect_agent(&context.connection).await?;
-    let (served, all) = (kind.served(), ListSelector::default());
+    let (served, all) = (request_kind(), ListSelector::default());
     let list = Lister::new(&api, &served, all.clone()).all(|event| match event {
-        ListEvent::Begin => lock(queue).clear(kind),
-        ListEvent::Object(object) => lock(queue).observe(kind, &object, true),
+        ListEvent::Begin => lock(queue).clear(),
+        ListEvent::Object(object) => lock(queue).observe(&object, true),
     });
     let mut version = list.await?;
     failures.succeeded();
     loop {
         let update = |update| match update {
             WatchUpdate::Something => {}
-            WatchUpdate::Present(object) => lock(queue).observe(kind, &object, true),
-            WatchUpdate::Gone(object) => lock(queue).observe(kind, &object, false),
+            WatchUpdate::Present(object) => lock(queue).observe(&object, true),
+            WatchUpdate::Gone(object) => lock(queue).observe(&object, false),
         };
         watch(&api, &served, &all, &mut version, update).await?;
     }

@@ -6,7 +6,7 @@ use proto_types::Code;
 use serde_json::Value;
 
 use super::WORKERS;
-use super::resource::{RequestKey, RequestKind, is_open};
+use super::resource::{RequestKey, is_open};
 use crate::objects::json_fields::text;
 
 /// A namespace may send this many requests at once, and then one per interval.
@@ -52,14 +52,14 @@ pub(super) struct RequestQueue {
 }
 
 impl RequestQueue {
-    /// Forgets the requests of a kind, before they are listed again.
-    pub(super) fn clear(&mut self, kind: RequestKind) {
-        self.namespaces.values_mut().for_each(|queue| queue.open.retain(|key, _| key.kind != kind));
+    /// Forgets the requests, before they are listed again.
+    pub(super) fn clear(&mut self) {
+        self.namespaces.values_mut().for_each(|queue| queue.open.clear());
     }
 
     /// Notes the latest state of a request.
-    pub(super) fn observe(&mut self, kind: RequestKind, object: &Value, exists: bool) {
-        let key = RequestKey::of(kind, object);
+    pub(super) fn observe(&mut self, object: &Value, exists: bool) {
+        let key = RequestKey::of(object);
         let NamespaceQueue { open, failure, .. } =
             self.namespaces.entry(key.namespace.clone()).or_default();
         if exists && is_open(object) {
@@ -148,15 +148,14 @@ mod tests {
         let reasons = |queue: &mut RequestQueue| {
             Vec::from_iter(std::iter::from_fn(|| queue.take_unexplained(0)).map(|it| it.2))
         };
-        (0..BURST + 2)
-            .for_each(|it| queue.observe(RequestKind::Restore, &request("shop", it), true));
+        (0..BURST + 2).for_each(|it| queue.observe(&request("shop", it), true));
         assert_eq!(reasons(&mut queue), [Wait::Queued; BURST as usize + 1]);
         for _ in 0..BURST {
             assert_eq!(reasons(&mut queue), []);
             let key = queue.take(0).unwrap();
             queue.release(&key, Ok(()), 0);
         }
-        queue.observe(RequestKind::Restore, &request("lab", 0), true);
+        queue.observe(&request("lab", 0), true);
         assert_eq!(reasons(&mut queue), [Wait::RateLimited; 2]);
         let key = queue.take(0).unwrap();
         queue.release(&key, Err(Code::Unavailable), 0);
@@ -167,20 +166,14 @@ mod tests {
     fn a_flood_is_limited_and_never_delays_another_namespace() {
         for seed in 0..20 {
             let (mut random, mut queue) = (fastrand::Rng::with_seed(seed), RequestQueue::default());
-            (0..1000).for_each(|number| {
-                queue.observe(RequestKind::NamespaceRestore, &request("flood", number), true)
-            });
+            (0..1000).for_each(|number| queue.observe(&request("flood", number), true));
             let (mut served, mut now) = (0, 0);
             for step in 0..500 {
                 now += random.u64(..2000);
                 let flood = queue.take(now);
                 assert_eq!(queue.take(now), None, "a namespace has one worker at most");
                 if random.u8(..10) == 0 {
-                    queue.observe(
-                        RequestKind::NamespaceRestore,
-                        &request(&format!("team-{step}"), 0),
-                        true,
-                    );
+                    queue.observe(&request(&format!("team-{step}"), 0), true);
                     let other = queue.take(now).expect("the other namespace is served");
                     queue.release(&other, Ok(()), now);
                 }

@@ -20,31 +20,15 @@ pub(super) const LIFETIME_MILLIS: u64 = 24 * 60 * 60 * 1000;
 /// The tolerated difference between the author's clock and the agent's.
 const SKEW_MILLIS: u64 = 60_000;
 
-/// The kind of a request. Both kinds have the same schema.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum RequestKind {
-    NamespaceRestore,
-    /// The former name, which clashes with Velero's. Its CRD is optional.
-    Restore,
-}
-
-impl RequestKind {
-    pub(super) const ALL: [Self; 2] = [Self::NamespaceRestore, Self::Restore];
-
-    pub(super) fn served(self) -> ServedKind {
-        let (kind, plural) = match self {
-            Self::NamespaceRestore => ("NamespaceRestore", "namespacerestores"),
-            Self::Restore => ("Restore", "restores"),
-        };
-        ServedKind {
-            name: KindName::new(GROUP, kind),
-            version: "v1".to_owned(),
-            plural: plural.to_owned(),
-            namespaced: true,
-            has_status: true,
-            is_mixed: false,
-            verbs: Vec::new(),
-        }
+pub(super) fn request_kind() -> ServedKind {
+    ServedKind {
+        name: KindName::new(GROUP, "NamespaceRestore"),
+        version: "v1".to_owned(),
+        plural: "namespacerestores".to_owned(),
+        namespaced: true,
+        has_status: true,
+        is_mixed: false,
+        verbs: Vec::new(),
     }
 }
 
@@ -60,19 +44,18 @@ pub(super) struct RequestKey {
     pub(super) namespace: String,
     pub(super) name: String,
     pub(super) uid: String,
-    pub(super) kind: RequestKind,
 }
 
 impl RequestKey {
-    pub(super) fn of(kind: RequestKind, object: &Value) -> Self {
+    pub(super) fn of(object: &Value) -> Self {
         let [created, namespace, name, uid] = ["creationTimestamp", "namespace", "name", "uid"]
             .map(|field| text(&object["metadata"][field]).to_owned());
-        Self { created, namespace, name, uid, kind }
+        Self { created, namespace, name, uid }
     }
 
     /// Reads the request, or returns `None` if it was deleted.
     pub(super) async fn read(&self, api: &KubeApi) -> Result<Option<Value>, ApiFailure> {
-        let kind = self.kind.served();
+        let kind = request_kind();
         match kind.read(api, &kind.object(Some(&self.namespace), &self.name)).await {
             Err(ApiFailure::NotFound) => Ok(None),
             found => Ok(Some(found?).filter(|it| it["metadata"]["uid"] == *self.uid)),
@@ -86,7 +69,7 @@ impl RequestKey {
         status: &RestoreStatus,
         (field, value): (&str, &str),
     ) -> Result<(), ApiFailure> {
-        let kind = self.kind.served();
+        let kind = request_kind();
         let url = format!("{}/{}/status", kind.url(Some(&self.namespace)), self.name);
         let patch = json!([
             {"op": "test", "path": format!("/metadata/{field}"), "value": value},
@@ -111,7 +94,7 @@ impl RequestKey {
         let now = jiff::Timestamp::now().strftime("%FT%TZ").to_string();
         let event = json!({
             "metadata": {"generateName": "strongroom-restore-"},
-            "involvedObject": {"apiVersion": format!("{GROUP}/v1"), "kind": self.kind.served().name.kind,
+            "involvedObject": {"apiVersion": format!("{GROUP}/v1"), "kind": request_kind().name.kind,
                 "namespace": self.namespace, "name": self.name, "uid": self.uid},
             "type": if is_warning { "Warning" } else { "Normal" },
             "reason": reason, "message": message, "source": {"component": "strongroom-agent"},
