@@ -24,8 +24,6 @@ pub mod store;
 #[doc(hidden)]
 pub mod testing;
 pub mod text;
-#[doc(hidden)]
-pub use crate::keys::pin_store;
 
 pub use opened::{DecryptionKey, OpenedBackup};
 pub use text::suggestions::closest_match;

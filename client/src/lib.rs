@@ -41,7 +41,6 @@ pub mod fleet;
 pub mod keyring;
 #[doc(hidden)]
 pub mod name_list;
-mod released;
 pub mod restore;
 #[doc(hidden)]
 pub mod selector;
@@ -58,6 +57,4 @@ pub use self::connection::observer::{Observer, ProgressIndicator, ProgressUnit};
 pub use self::connection::read_leases::ReadLeases;
 pub use self::connection::session::Session;
 pub use self::error::{Error, Result};
-#[doc(hidden)]
-pub use self::released::*;
 pub use self::selector::Selector;

@@ -9,8 +9,6 @@ pub mod item_comparison;
 pub mod items;
 pub mod last_good;
 pub mod reader;
-#[doc(hidden)]
-pub use crate::history::item_comparison as pair;
 
 use std::collections::{HashMap, HashSet};
 use std::ops::ControlFlow;

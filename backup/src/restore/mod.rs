@@ -169,12 +169,6 @@ impl<'p> RestorePlan<'p> {
         self.overwritten_live().next().is_some()
     }
 
-    /// The released name of [`Self::needs_backup`].
-    #[doc(hidden)]
-    pub fn needs_point(&self) -> bool {
-        self.needs_backup()
-    }
-
     /// Returns whether `newest` holds the data that is about to be overwritten.
     pub fn is_kept_in(&self, newest: &OpenedBackup) -> bool {
         self.overwritten_live().all(|part| part.is_saved_in(newest))
@@ -192,20 +186,6 @@ impl<'p> RestorePlan<'p> {
             *validation = PlanValidation::of(&**part, report);
         }
         Ok(())
-    }
-
-    /// Performs a dry run on each target that supports one, and returns the reports. Unlike
-    /// [`Self::validate`], it does not keep the results. It is part of the released SDK.
-    #[proto::boxed]
-    pub async fn dry_run(
-        &mut self,
-        run: &RestoreRun<'_>,
-    ) -> Result<Vec<Option<TargetReport>>, RestoreError> {
-        let mut reports = Vec::with_capacity(self.parts.len());
-        for part in &mut self.parts {
-            reports.push(part.dry_run(run).await?);
-        }
-        Ok(reports)
     }
 
     /// Returns each part with the result of its validation.

@@ -366,16 +366,6 @@ pub trait BackupStore: Send + Sync + 'static {
     fn lease(&self) -> Option<&LeaseHandle> {
         None
     }
-
-    /// Releases the read lease, and waits for the coordinators.
-    #[deprecated(note = "drop the store instead")]
-    fn end(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async {
-            if let Some(lease) = self.lease() {
-                lease.release_and_wait().await;
-            }
-        })
-    }
 }
 
 /// A shared handle to a store.

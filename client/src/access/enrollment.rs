@@ -26,10 +26,6 @@ use crate::connection::user_files::{PENDING_TOKEN, UserFiles};
 use crate::files::staging::StagingDir;
 use crate::{Error, Result};
 
-// Released names.
-#[doc(hidden)]
-pub use self::{UserEnrollment as EnrolledOperator, user as operator};
-
 /// File in the staging directory that holds the key until its certificate is issued.
 pub(crate) const KEY: &str = ".enrol.key";
 

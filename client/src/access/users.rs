@@ -12,10 +12,6 @@ use crate::datetime::format_millis;
 use crate::selector::Selector;
 use crate::{Client, Error, Result};
 
-// The released name.
-#[doc(hidden)]
-pub use self::UserView as OperatorView;
-
 /// The audit log's action for a new enrollment token.
 const CREATE_TOKEN: &str = "create-enrol-token";
 const ENROLL: &str = "enrol";

@@ -72,7 +72,3 @@ pub use self::verify::{
 };
 pub use crate::connection::bucket_reader::BucketReader;
 pub use crate::datetime::TimeArgument;
-
-// Released names.
-#[doc(hidden)]
-pub use self::{BackupKey as PointKey, BackupView as PointView, SourceStatusView as ProofView};

@@ -10,10 +10,6 @@ use proto_types::{ClusterId, check_cluster_name};
 
 use crate::Error;
 
-// The released name.
-#[doc(hidden)]
-pub use self::backups as points;
-
 /// Timeout for a lookup. Callers continue without the result.
 pub const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 

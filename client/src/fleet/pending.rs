@@ -12,10 +12,6 @@ use crate::fleet::policies::RetentionScope;
 use crate::fleet::policies::views::VerdictsView;
 use crate::{Client, Error, Result};
 
-// The released name.
-#[doc(hidden)]
-pub use self::PendingChangeView as ActView;
-
 /// A newly requested pending change.
 #[derive(Debug, Serialize)]
 pub struct ChangeRequestedView {

@@ -19,10 +19,6 @@ use crate::files::staging::StagingDir;
 use crate::server::coordinator_files::{CONFIG, CoordinatorFiles, TLS};
 use crate::{Error, Result};
 
-// The released name.
-#[doc(hidden)]
-pub use self::USER_DIR as OPERATOR;
-
 /// Directory for the first admin's files, next to the coordinator's config.
 pub const USER_DIR: &str = "operator";
 

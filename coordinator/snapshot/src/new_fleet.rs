@@ -26,12 +26,6 @@ impl RestorableSnapshot {
         self.state.principal(&PrincipalId::User(name.to_owned())).is_some()
     }
 
-    /// The released name of [`Self::knows_user`].
-    #[doc(hidden)]
-    pub fn knows_operator(&self, name: &str) -> bool {
-        self.knows_user(name)
-    }
-
     /// Returns `true` if the user's certificate of this generation is valid after the snapshot is
     /// restored.
     pub fn accepts_user_certificate(&self, user: &str, generation: u32) -> bool {

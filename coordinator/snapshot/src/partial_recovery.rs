@@ -56,12 +56,6 @@ impl RestorableSnapshot {
         }
         names
     }
-
-    /// The released name of [`Self::backups_with`].
-    #[doc(hidden)]
-    pub fn points_with(&self, bundles: &BTreeSet<BundleId>) -> Vec<String> {
-        self.backups_with(bundles)
-    }
 }
 
 /// Describes the damage to a snapshot that is still partly restorable.

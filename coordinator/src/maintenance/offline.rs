@@ -20,10 +20,6 @@ use crate::service::request::convert;
 
 pub use super::export_selection::{OfflineBackupSelector, UnavailableBundle};
 
-// The released name.
-#[doc(hidden)]
-pub use self::OfflineBackup as OfflinePoint;
-
 /// An open data directory of a stopped coordinator. It holds the directory's lock, so that no
 /// coordinator can start on it.
 pub struct OfflineDataDir {

@@ -51,7 +51,3 @@ pub use statements::key_rotation::{LineageStatement, RecoverySuccession};
 pub use statements::unchanged_backup::BackupStatement;
 pub use token_hash::{enroll_token_hash, join_token_hash};
 pub use units::{ByteCount, Level, LogTime, count};
-
-// The released name.
-#[doc(hidden)]
-pub use self::BackupId as PointName;

@@ -34,10 +34,6 @@ pub use timeline::{
     TimelineStep, UndecryptedPeriod,
 };
 
-// The released name.
-#[doc(hidden)]
-pub use self::BackupDiff as PointDiff;
-
 /// Computes the changes between consecutive backups, given newest first, back to the first one
 /// older than `since`. Fails in the same cases as [`backup::history::search`].
 #[proto::boxed]

@@ -83,8 +83,6 @@ fn invariant_l1_edges_between_packages_point_down_only() {
         ("source-directory", backup.to_vec()),
         ("source-http", [&backup[..], &["vault-format"]].concat()),
         ("backup", vec!["bundle", "proto", "proto-types"]),
-        // No package may depend on this released name.
-        ("point", vec!["backup"]),
         ("vault-format", vec!["proto-types"]),
         ("neuvector-format", vec!["proto-types"]),
         // The fake NeuVector shares no code with the packages that are tested against it.

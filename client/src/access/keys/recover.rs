@@ -14,10 +14,6 @@ use crate::backup::{BackupKey, TrustView, open_export_file};
 use crate::files::private;
 use crate::{Error, Result, Session};
 
-// The released name.
-#[doc(hidden)]
-pub use self::RecoveredBackupView as RecoveredPointView;
-
 /// The file names match those in an agent's directory.
 const KEK: &str = "kek.key";
 

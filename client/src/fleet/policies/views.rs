@@ -10,10 +10,6 @@ use crate::datetime::format_millis;
 use crate::fleet::policies::setting_changes::SettingChangeView;
 use crate::fleet::protection::{PolicySettingView, ProtectionView};
 
-// The released name.
-#[doc(hidden)]
-pub use self::BackupVerdictView as PointVerdictView;
-
 /// One rule of a policy.
 #[derive(Debug, Clone, Serialize)]
 pub struct RuleView {

@@ -13,7 +13,7 @@ use tracing::{Event, Level, Metadata, Subscriber, span};
 const LINES_KEPT: usize = 400;
 /// Crates whose events are logged.
 const TRACED_CRATES: [&str; 7] =
-    ["coordinator", "storage", "storage_bucket", "agent", "point", "source_directory", "proto"];
+    ["coordinator", "storage", "storage_bucket", "agent", "backup", "source_directory", "proto"];
 
 thread_local! {
     static HOST: Cell<&'static str> = const { Cell::new("world") };
