@@ -273,7 +273,7 @@ impl BenchFleet {
         write_user_config(&user_dir, &survivors, &self.user_files)?;
         let mut command = self.program.command();
         command
-            .arg("--operator-dir")
+            .arg("--user-dir")
             .arg(user_dir)
             .args(["cluster", "register", name, "--signing-key"])
             .arg(signing_key);
@@ -412,7 +412,7 @@ impl BenchFleet {
         let backup = backup.with_context(|| format!("the cluster has no backup: {status}"))?;
         let mut command = self.user();
         command
-            .args(["restore", "--cluster", &agent.name, "--point", backup, "--kek"])
+            .args(["restore", "--cluster", &agent.name, "--backup", backup, "--kek"])
             .arg(agent.directory.join("kek.key"))
             .arg("--to")
             .arg(target);
@@ -468,7 +468,7 @@ impl BenchFleet {
     /// Returns a CLI command that runs as the admin user.
     pub(crate) fn user(&self) -> Command {
         let mut command = self.program.command();
-        command.arg("--operator-dir").arg(self.directory.join("operator"));
+        command.arg("--user-dir").arg(self.directory.join("operator"));
         command
     }
 
@@ -481,7 +481,7 @@ impl BenchFleet {
         std::fs::create_dir(&directory)?;
         write_user_config(&directory, &self.client_addresses(), &self.user_files)?;
         let mut command = self.program.command();
-        command.arg("--operator-dir").arg(directory);
+        command.arg("--user-dir").arg(directory);
         Ok(command)
     }
 
@@ -492,7 +492,7 @@ impl BenchFleet {
         let viewer = Principal::User { name: user.to_owned(), role: Role::Viewer };
         write_user_config(&directory, &self.addresses(), &self.pki.issue(user, viewer))?;
         let mut command = self.program.command();
-        command.arg("--operator-dir").arg(directory);
+        command.arg("--user-dir").arg(directory);
         let key = json(&process::run(command.args(["-o", "json", "access", "fingerprint"]))?)?;
         Ok(key["fingerprint"].as_str().context("the output has no fingerprint")?.to_owned())
     }

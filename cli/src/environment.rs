@@ -8,7 +8,6 @@ use client::{Error, Result};
 use coordinator::config::environment::{PREFIX, is_service_link};
 use proto_types::Code;
 
-use crate::global_args::USER_DIR_VARIABLES;
 use crate::terminal::identity::IDENTITY_VARIABLE;
 
 const ENV_PREFIX: &str = "STRONGROOM_";
@@ -52,7 +51,6 @@ fn select_settings(
 /// Returns the names of all variables that set a command-line option.
 fn cli_variables(root: Command) -> BTreeSet<String> {
     let mut known = BTreeSet::from([IDENTITY_VARIABLE.to_owned()]);
-    known.extend(USER_DIR_VARIABLES.map(str::to_owned));
     let mut commands = vec![root];
     while let Some(command) = commands.pop() {
         let names = command.get_arguments().filter_map(|argument| argument.get_env());
@@ -82,7 +80,6 @@ mod tests {
             "PATH",
             "STRONGROOM_OUTPUT",
             "STRONGROOM_USER_DIR",
-            "STRONGROOM_OPERATOR_DIR",
             "STRONGROOM_JOIN_TOKEN_FILE",
             "STRONGROOM_SERVICE_HOST",
             "STRONGROOM_COORDINATOR_RAFT__HEARTBEAT_MS",

@@ -24,7 +24,7 @@ pub(crate) fn bucket_flags(url: &str, time: Option<LogTime>) -> String {
 
 /// Adds [`bucket_flags`] to each command in `text` that reads backups.
 pub(crate) fn with_bucket_at(text: &str, url: &str, time: Option<LogTime>) -> String {
-    ["list", "show", "history", "diff"].iter().fold(text.to_owned(), |text, verb| {
+    ["list", "show", "diff"].iter().fold(text.to_owned(), |text, verb| {
         let command = format!("`strongroom backup {verb}");
         text.replace(&command, &format!("{command} {}", bucket_flags(url, time)))
     })

@@ -47,7 +47,7 @@ await scenario(async () => {
   const [server, context] = [tab.server, tab.page.context()];
   const preview = () => tab.press("Preview restore").then(() => tab.see("Review the restore"));
   const confirm = (name = "test") => tab.field("To confirm").fill(name).then(() => tab.press("Start restore"));
-  const reveals = async () => JSON.stringify(await cli("audit list --act reveal-secret"));
+  const reveals = async () => JSON.stringify(await cli("audit list --action reveal-secret"));
 
   for (const link of [/^harbour/, backups[2], "shop"]) await tab.press(link);
   await tab.audit("folder");

@@ -11,14 +11,14 @@ export const run = promisify(execFile);
 
 /** Runs a command as a user, and returns its JSON output. */
 export async function cli(line, user = fixture.admin) {
-  return JSON.parse((await run(fixture.program, ["--operator-dir", user, "-o", "json", ...line.split(" ")])).stdout);
+  return JSON.parse((await run(fixture.program, ["--user-dir", user, "-o", "json", ...line.split(" ")])).stdout);
 }
 
 export const backUp = async () => (await cli(`backup now --config ${fixture.agent}`)).point;
 
 /** Starts a user's UI, and signs in with a new browser profile. */
 export async function openUi(user, ...flags) {
-  const server = await startServer(fixture.program, ["--operator-dir", user, "ui", "--no-browser", "--listen", "127.0.0.1:0", ...flags]);
+  const server = await startServer(fixture.program, ["--user-dir", user, "ui", "--no-browser", "--listen", "127.0.0.1:0", ...flags]);
   return Object.assign(await Tab.open(await browser.newContext(), server.links()[0]), { server });
 }
 

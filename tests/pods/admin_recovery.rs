@@ -147,7 +147,7 @@ fn shares_get_a_sole_admin_back_in() {
         let response = respond(&scenario, &request);
         assert!(text(&response["refused"]["message"]).contains(reason), "{response}");
     }
-    let events = scenario.json("strongroom audit list --act recover-admin --user-dir new");
+    let events = scenario.json("strongroom audit list --action recover-admin --user-dir new");
     assert_eq!(items(&events).len(), 2, "{events}");
     assert_eq!(events[0]["actor"]["kind"], "console");
     assert!(!scenario.run("strongroom finding list").contains("admin-recovered"));

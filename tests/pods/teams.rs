@@ -49,7 +49,7 @@ fn team_restores_its_namespace_and_reaches_no_other() {
     let commands: Vec<String> = blocks(&page).into_iter().map(|block| block.text).collect();
     let [opt_in, undelete, find, restore] =
         commands.try_into().expect("the page has four command blocks");
-    scenario.defer("kubectl delete crd {namespace,}restores.strongroom.internal");
+    scenario.defer("kubectl delete crd namespacerestores.strongroom.internal");
     scenario.start_fleet(3, "");
     scenario.protect_cluster("--set restoreRequests.enabled=true");
     for (namespace, user) in [("shop", "alice"), ("lab", "bob")] {
@@ -134,7 +134,7 @@ fn team_restores_its_namespace_and_reaches_no_other() {
     assert_eq!((contents("shop"), contents("lab")), (good, of_lab));
     assert_ne!(scenario.attempt("kubectl -n shop get secret private").exit, 0);
 
-    let log = scenario.json("strongroom audit list --act restore --limit 0");
+    let log = scenario.json("strongroom audit list --action restore --limit 0");
     let requests = scenario.json("kubectl -n shop get nsrestore");
     let results =
         log.to_string().matches("succeeded").count() + log.to_string().matches("failed (").count();

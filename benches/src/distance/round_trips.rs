@@ -68,8 +68,7 @@ pub(super) fn measure(setup: &DistanceSetup<'_>, report: &mut BenchmarkReport) -
             all.push(distance, network.time(distance, restore)?);
             files::require_equal_and_remove(&source, &target)?;
             let list_versions = || {
-                let found =
-                    cli(&["-o", "json", "backup", "history", OBJECT, "--cluster", CLUSTER])?;
+                let found = cli(&["-o", "json", "history", OBJECT, "--cluster", CLUSTER])?;
                 let versions = json(&found)?["items"][0]["states"].as_array().map_or(0, Vec::len);
                 ensure!(versions == BACKUPS, "found {versions} versions in {BACKUPS} backups");
                 Ok(found)

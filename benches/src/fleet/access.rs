@@ -122,7 +122,7 @@ fn sample(fleet: &BenchFleet, clusters: usize) -> Result<[f64; 3]> {
         let began = Instant::now();
         for (number, (fingerprint, user)) in (1..).zip(users) {
             let wait = if number == users.len() { "--timeout=5m" } else { "--no-wait" };
-            access(&["grant", user, "-l", &selector, "--fingerprint", fingerprint, wait])?;
+            access(&["grant", user, "-l", &selector, "--user-fingerprint", fingerprint, wait])?;
         }
         anyhow::Ok(began.elapsed().as_secs_f64())
     };

@@ -177,11 +177,7 @@ pub(crate) fn measure_ui(
             ("item", &format!("{backup}?{item}"), ""),
             ("search_names", &format!("{backup}?q=object-09"), ""),
             ("search_contents", &format!("{backup}?q=absent&contents=on"), ""),
-            (
-                "history",
-                &format!("/clusters/big/history?{item}"),
-                "backup history cm/object-05000 KEY",
-            ),
+            ("history", &format!("/clusters/big/history?{item}"), "history cm/object-05000 KEY"),
         ];
         crate::ui::measure(&server.runtime, &fleet, &directory, &size, &pages, report)?;
     }

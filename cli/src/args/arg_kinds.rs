@@ -8,7 +8,6 @@ use clap::{Arg, ArgMatches, Command};
 use client::datetime::TimeArgumentUsage;
 use client::{Error, Result};
 
-use crate::args::file_kind::FileKind;
 use crate::commands::flags::bucket_args::bucket_url;
 use crate::context::Context;
 
@@ -25,16 +24,15 @@ pub(crate) enum ArgValueKind {
     Finding,
     /// A finding kind or an error code.
     FindingOrCode,
-    /// An input file of one of these kinds. Messages name the first kind.
-    File(&'static [FileKind]),
+    /// An export or a coordinator snapshot, which no coordinator can repair. `--from` may also be a bucket.
+    Archive,
+    /// An identity file, or a signing key that may be given as a file.
+    File,
 }
 
-/// Returns the value kind of a command's argument, such as `kek` of `backup show`. Vault, Consul
-/// and NeuVector files are classified by the code that reads them.
+/// Returns the value kind of a command's argument, such as `from` of `backup show`.
 pub(crate) fn value_kind(verb: &str, option: &Arg) -> Option<ArgValueKind> {
-    use FileKind as K;
     let group = verb.split(' ').next().unwrap_or_default();
-    let file = |kinds| Some(ArgValueKind::File(kinds));
     match (group, verb, option.get_id().as_str()) {
         // These name clusters that do not exist yet.
         (_, "cluster register" | "cluster enroll", "name")
@@ -45,37 +43,13 @@ pub(crate) fn value_kind(verb: &str, option: &Arg) -> Option<ArgValueKind> {
         (_, _, "cluster" | "cluster_name") | ("cluster", _, "name") => Some(ArgValueKind::Cluster),
         ("finding", _, "kind") => Some(ArgValueKind::Finding),
         ("explain", _, "word") => Some(ArgValueKind::FindingOrCode),
-        (_, _, "kek") => file(&[K::Kek]),
-        (_, _, "signing_key") => file(&[K::SigningKey]),
-        (_, _, "share") => file(&[K::Share, K::Age]),
-        (_, _, "identity") => file(&[K::Identity, K::Age]),
-        (_, "cluster enroll" | "fleet init", "recovery_key") => {
-            file(&[K::RecoveryPublic, K::RecoveryKey])
-        }
-        (_, _, "recovery_pub") | ("cluster", _, "recovery_key") => file(&[K::RecoveryPublic]),
-        (_, "user add" | "user profile", "recovery_key") => file(&[K::RecoveryPublic]),
-        (_, _, "recovery_key") => file(&[K::RecoveryKey]),
+        (_, _, "identity" | "signing_key") => Some(ArgValueKind::File),
         (_, "fleet recover", "from" | "bucket_at") => None,
         (_, _, "bucket_at") => Some(ArgValueKind::BucketTime),
-        (_, "fleet recover", "snapshot") => file(&[K::Snapshot]),
-        (_, "restore", "from") => file(&[K::Export, K::ServerSnapshot, K::NeuVectorExport]),
-        (_, _, "from") => file(&[K::Export]),
-        (_, "key verify", "file") => file(&[K::Export, K::Bundle]),
-        (_, "key verify", "wraps") => file(&[K::Bundle]),
-        (_, "snapshot inspect" | "snapshot restore", "file") | (_, _, "from_snapshot") => {
-            file(&[K::Snapshot])
-        }
-        (_, "audit list" | "audit verify", "file" | "continues") => file(&[K::Audit, K::Snapshot]),
-        // The Helm charts pass this file, not users.
-        (_, "agent up" | "coordinator up", "config") => None,
-        ("agent" | "backup", _, "config") => file(&[K::AgentConfig]),
-        (_, _, "config" | "settings") => file(&[K::CoordinatorConfig]),
-        (_, _, "token_file") => file(&[K::Token]),
-        (_, _, "kubeconfig") => file(&[K::Kubeconfig]),
-        (_, "restore", "transform") => file(&[K::ResourceModifiers]),
-        (_, "restore", "rules") => file(&[K::OperatorRules]),
-        (_, _, "policy") | ("policy", _, "file") => file(&[K::Policy]),
-        (_, "cluster enroll", "file") | (_, "report", "expect") => file(&[K::ClusterList]),
+        (_, _, "from" | "from_snapshot")
+        | (_, "fleet recover", "snapshot")
+        | (_, "key verify" | "snapshot inspect" | "snapshot restore", "file")
+        | (_, "audit list" | "audit verify", "file" | "continues") => Some(ArgValueKind::Archive),
         _ => None,
     }
 }
@@ -130,52 +104,4 @@ pub(crate) fn with_bucket_time(context: &Context, given: &[ClassifiedArg]) -> Re
     }
     let at = context.parse_time("--bucket-at", &text.to_string_lossy(), TimeArgumentUsage::AsOf)?;
     Ok(Context { bucket_at: Some(at.time), ..context.clone() })
-}
-
-#[cfg(test)]
-mod tests {
-    use clap::{CommandFactory, ValueHint};
-
-    use super::*;
-
-    fn collect_unclassified(command: &Command, verb: &str, found: &mut Vec<String>) {
-        let places = [
-            "operator_dir",
-            "dir",
-            "data_dir",
-            "data",
-            "source",
-            "operator",
-            "offline",
-            "bundles_from",
-            "keys",
-            "socket",
-        ];
-        let written =
-            ["out", "to", "restore_to", "safety_dir", "keys_to", "seed_file", "new_seed_file"];
-        let writers = ["snapshot save", "snapshot fetch", "audit export"];
-        for option in command.get_arguments() {
-            let id = option.get_id().as_str();
-            let is_foreign = |name: &str| verb.starts_with(name) || id.starts_with(name);
-            let is_written = written.contains(&id) || (writers.contains(&verb) && id == "file");
-            let is_other = is_written
-                || places.contains(&id)
-                || verb.ends_with(" up")
-                || ["vault", "seal_", "consul", "neuvector"].into_iter().any(is_foreign);
-            let is_read = option.get_value_hint() == ValueHint::AnyPath && !is_other;
-            if is_read && !matches!(value_kind(verb, option), Some(ArgValueKind::File(_))) {
-                found.push(format!("{verb}: {id}"));
-            }
-        }
-        for inner in command.get_subcommands() {
-            collect_unclassified(inner, format!("{verb} {}", inner.get_name()).trim(), found);
-        }
-    }
-
-    #[test]
-    fn of_all_input_file_arguments_none_is_unclassified() {
-        let mut found = Vec::new();
-        collect_unclassified(&crate::args::Cli::command(), "", &mut found);
-        assert!(found.is_empty(), "{found:?}");
-    }
 }

@@ -3,16 +3,13 @@
 
 pub(crate) mod arg_kinds;
 pub(crate) mod error_hints;
-mod file_kind;
 mod help;
 pub mod outage_hint;
-mod usage_tips;
 
 use std::ffi::{OsStr, OsString};
 
 use clap::builder::Resettable;
 use clap::error::ErrorKind;
-use clap::parser::ValueSource;
 use clap::{Arg, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use client::Error;
 
@@ -22,7 +19,7 @@ use crate::commands::control_plane::{coordinator, fleet, node, snapshot};
 use crate::commands::fleet_tasks::pending;
 use crate::commands::users::{audit, user};
 use crate::commands::{about, agent, backup, cluster, explain, finding, key, restore, status};
-use crate::global_args::{Format, GlobalArgs, user_dir_conflict};
+use crate::global_args::{Format, GlobalArgs, USER_DIR_VARIABLE};
 use crate::{dev, exit_codes, output};
 
 /// Make encrypted backups of Kubernetes cluster configuration and secrets
@@ -80,7 +77,7 @@ pub enum Command {
     /// Without a token or a namespace, checks your existing credentials.
     Login(crate::commands::users::login::LoginArgs),
     /// Add, list and revoke users
-    #[command(subcommand, alias = "operator")]
+    #[command(subcommand)]
     User(user::UserCommand),
     /// Let users decrypt backups with their own keys
     #[command(subcommand)]
@@ -191,9 +188,7 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> ParseOutcome {
             let without = command.try_get_matches_from_mut(&arguments).err();
             usage_error(without.as_ref().unwrap_or(&error), &arguments)
         }
-        Err(error) => {
-            usage_error(&usage_tips::correct(error, &Cli::command(), &arguments), &arguments)
-        }
+        Err(error) => usage_error(&error, &arguments),
     }
 }
 
@@ -273,9 +268,11 @@ fn try_parse_with(
         let words = "only `strongroom report` supports the output format html; use table, wide, json or yaml";
         return Err(command.error(ErrorKind::InvalidValue, words));
     }
-    if matches.value_source("operator_dir") == Some(ValueSource::EnvVariable)
-        && let Some(words) = user_dir_conflict()
-    {
+    // Ignoring it would select the credentials of another directory, and possibly of another fleet.
+    if std::env::var_os("STRONGROOM_OPERATOR_DIR").is_some_and(|value| !value.is_empty()) {
+        let words = format!(
+            "STRONGROOM_OPERATOR_DIR is no longer supported; unset it, and set {USER_DIR_VARIABLE} instead"
+        );
         return Err(clap::Error::raw(ErrorKind::ArgumentConflict, words));
     }
     let mut cli = Cli::from_arg_matches(&matches)?;
@@ -300,15 +297,9 @@ fn usage_error(error: &clap::Error, arguments: &[OsString]) -> ParseOutcome {
     let text = text.strip_prefix("error: ").unwrap_or(&text);
     let (sentence, rest) = text.split_once("\n\n").unwrap_or((text, ""));
     let sentence = sentence.split_whitespace().collect::<Vec<_>>().join(" ");
-    let is_extra_word = error.kind() == ErrorKind::UnknownArgument && !sentence.contains(" '-");
-    let tip = if is_extra_word && rest.contains("[-- <COMMAND>") {
-        "  tip: put `--` before the command to run, and quote values that contain spaces\n\n"
-    } else {
-        ""
-    };
     let mut refusal = Error::usage(sentence);
     if !rest.is_empty() {
-        refusal = refusal.with_remedy(format!("\n{tip}{rest}"));
+        refusal = refusal.with_remedy(format!("\n{rest}"));
     }
     ParseOutcome::Refused(refusal, requested_format(arguments))
 }

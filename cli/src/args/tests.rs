@@ -168,37 +168,6 @@ fn the_leading_tilde_expands_to_the_home_directory() {
     }
 }
 
-#[test]
-fn a_command_without_the_separator_gets_a_tip() {
-    for (line, has_tip) in [
-        ("strongroom open harbour kubectl get deploy -A", true),
-        ("strongroom open harbour --at yesterday 14:05", true),
-        ("strongroom open harbour --absent", false),
-        ("strongroom version kubectl", false),
-    ] {
-        let ParseOutcome::Refused(error, _) = parse(line.split(' ').map(OsString::from)) else {
-            panic!("{line} was accepted");
-        };
-        let remedy = error.cli_remedy().unwrap_or_default();
-        assert_eq!(remedy.contains("put `--` before"), has_tip, "{line}: {remedy}");
-    }
-}
-
-#[test]
-fn only_visible_flags_are_suggested() {
-    for (line, has_tip) in [
-        ("strongroom restore --bakup 5", true),
-        ("strongroom restore --pint 5", false),
-        ("strongroom backup show --operator-dri x", false),
-    ] {
-        let ParseOutcome::Refused(error, _) = parse(line.split(' ').map(OsString::from)) else {
-            panic!("{line} was accepted");
-        };
-        let remedy = error.cli_remedy().unwrap_or_default();
-        assert_eq!(remedy.contains("a similar argument"), has_tip, "{line}: {remedy}");
-    }
-}
-
 fn leaf_commands() -> Vec<LeafCommand> {
     let (mut command, mut all) = (Cli::command(), Vec::new());
     command.build();
@@ -327,18 +296,4 @@ fn every_command_of_a_finding_is_complete() {
         }
     }
     assert!(problems.is_empty(), "{}", problems.join("\n"));
-}
-
-#[test]
-fn tips_name_what_the_user_probably_meant() {
-    let tips = |line: &str| match parse(line.split(' ').map(OsString::from)) {
-        ParseOutcome::Refused(error, _) => error.cli_remedy().unwrap_or_default().to_owned(),
-        _ => panic!("{line} is accepted"),
-    };
-    for line in ["strongroom cluster remove a", "strongroom cluster rm a"] {
-        assert!(["'revoke': Revoke", "'delete': Request"].iter().all(|it| tips(line).contains(it)));
-    }
-    let label = tips("strongroom cluster label -l env=prod a=b");
-    assert!(label.contains("but not of 'label'") && !label.contains("-- -l"), "{label}");
-    assert!(tips("strongroom find --old-name").contains("-- --old-name"));
 }

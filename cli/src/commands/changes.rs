@@ -69,7 +69,7 @@ pub struct ChangesArgs {
     deleted: bool,
     /// Include routine changes: file timestamps, NeuVector counters, and the raw bytes of Vault
     /// and Consul snapshots
-    #[arg(long = "include-routine", alias = "all")]
+    #[arg(long = "include-routine")]
     pub all: bool,
     #[command(flatten)]
     lines: DiffOutputArgs,

@@ -78,10 +78,8 @@ fn complete_for_bash(asked: &[OsString]) -> Option<String> {
 /// Builds the clap command with completers attached, for completing `words[at]`.
 fn command(words: &[OsString], at: usize, marks_paths: bool) -> Command {
     let home = std::env::var("HOME").unwrap_or_default();
-    let set =
-        std::env::var_os(crate::global_args::user_dir_variable()).filter(|set| !set.is_empty());
-    let directory = value_of("--user-dir", words).or(value_of("--operator-dir", words));
-    let directory = directory.map(OsString::from).or(set);
+    let set = std::env::var_os(crate::global_args::USER_DIR_VARIABLE).filter(|set| !set.is_empty());
+    let directory = value_of("--user-dir", words).map(OsString::from).or(set);
     let directory = directory.unwrap_or_else(|| "~/.config/strongroom".into());
     let offers = CompletionContext {
         fleet: FleetCompleter { directory: PathBuf::from(args::expand_tilde(directory, &home)) },
@@ -125,7 +123,7 @@ impl CompletionContext {
         let kinds = || finding_kinds::all().map(|(_, kind)| CompletionCandidate::new(kind.name));
         let codes = || Code::ALL.iter().map(|code| CompletionCandidate::new(code.as_str()));
         let takes = arg_kinds::value_kind(verb, &option);
-        let is_path = matches!(takes, Some(ArgValueKind::File(_)))
+        let is_path = matches!(takes, Some(ArgValueKind::File | ArgValueKind::Archive))
             || option.get_value_hint() == ValueHint::AnyPath;
         match takes {
             Some(ArgValueKind::Cluster) => {

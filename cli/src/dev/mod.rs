@@ -56,7 +56,7 @@ pub struct DevArgs {
     #[arg(long, requires = "source", requires = "restore_to")]
     pub once: bool,
     /// With --once: the directory to back up; it is only read
-    #[arg(long = "source-dir", alias = "source", value_name = "DIR", requires = "once")]
+    #[arg(long = "source-dir", value_name = "DIR", requires = "once")]
     pub source: Option<PathBuf>,
     /// With --once: the directory to restore the first backup to; it must be empty or not exist
     #[arg(long, value_name = "OUT", requires = "once")]

@@ -103,7 +103,6 @@ impl ServerProcess {
 pub(super) fn clear_strongroom_env(command: &mut Command) {
     for name in [
         "STRONGROOM_USER_DIR",
-        "STRONGROOM_OPERATOR_DIR",
         "STRONGROOM_OUTPUT",
         "STRONGROOM_LOG",
         "STRONGROOM_LOG_LEVEL",

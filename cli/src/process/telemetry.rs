@@ -12,10 +12,9 @@ use crate::process::log_file::{self, LogWriter};
 const QUIET_DIRECTIVE: &str = "openraft=error,rustls_platform_verifier=off";
 
 /// Known log targets: strongroom's crates and the libraries that log about connections.
-const KNOWN_TARGETS: [&str; 23] = [
+const KNOWN_TARGETS: [&str; 22] = [
     "agent",
     "backup",
-    "point",
     "source",
     "bundle",
     "cli",
@@ -84,11 +83,8 @@ fn parse_filter(text: &str) -> std::result::Result<EnvFilter, String> {
 }
 
 /// Extends a directive for `agent` to the packages that do the agent's work. Targets match by
-/// prefix, so `source` covers every kind of source. `point` is the released name of `backup`.
+/// prefix, so `source` covers every kind of source.
 fn with_related_packages(directive: &str) -> String {
-    if let Some(rest) = directive.strip_prefix("point") {
-        return format!("backup{}", rest.replace("::point_store", "::store"));
-    }
     match directive.strip_prefix("agent") {
         Some(level) if level.is_empty() || level.starts_with('=') => {
             format!("{directive},backup{level},source{level}")
@@ -129,8 +125,6 @@ mod tests {
             ("DEBUG", Ok("debug")),
             ("off", Ok("off")),
             ("agent", Ok("agent,backup,source")),
-            ("point", Ok("backup")),
-            ("point::point_store=debug", Ok("backup::store=debug")),
             ("warning,agent=debug", Ok("warn,agent=debug,backup=debug,source=debug")),
             ("kube=trace", Ok("kube=trace")),
             ("wran", Err("\"wran\"")),

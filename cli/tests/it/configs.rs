@@ -31,7 +31,7 @@ fn config_errors_name_file_line_key_and_remedy() {
         run_with_config(directory.path(), "coordinator.toml", text, &words)
     };
     let user = |text: &str| {
-        run_with_config(directory.path(), "operator.toml", text, &["--operator-dir", ".", "status"])
+        run_with_config(directory.path(), "operator.toml", text, &["--user-dir", ".", "status"])
     };
     for (ran, expected) in [
         (agent(&AGENT.replace("path =", "pathh =")), &["agent.toml", "11", "pathh", "path"][..]),
@@ -60,7 +60,7 @@ fn config_errors_name_file_line_key_and_remedy() {
 #[test]
 fn missing_files_are_reported_with_a_fix() {
     let directory = tempfile::tempdir().unwrap();
-    let ran = run_in(directory.path(), ["--operator-dir", "nowhere", "status"]);
+    let ran = run_in(directory.path(), ["--user-dir", "nowhere", "status"]);
     assert_eq!(ran.code, 2);
     assert!(ran.stderr.starts_with("error[INVALID_CONFIG]: "), "{}", ran.stderr);
     assert!(ran.stderr.contains("nowhere/operator.toml"), "{}", ran.stderr);
@@ -74,7 +74,7 @@ fn missing_files_are_reported_with_a_fix() {
         assert!(ran.stderr.contains("absent"), "{}", ran.stderr);
     }
     std::fs::write(directory.path().join("operator.toml"), USER_CONFIG).unwrap();
-    let ran = run_in(directory.path(), ["--operator-dir", ".", "status"]);
+    let ran = run_in(directory.path(), ["--user-dir", ".", "status"]);
     assert_eq!(ran.code, 4, "{}", ran.stderr);
     assert!(ran.stderr.contains(" ./c: "), "{}", ran.stderr);
 }

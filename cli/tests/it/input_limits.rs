@@ -32,16 +32,16 @@ backup now --config @
 backup {show,verify} --from @streamed
 backup {show,verify} --from point.srx {--kek,--recovery-key,--share} @
 backup diff a@1 a@2 {--kek,--recovery-key,--share} @
-{backup history,history} x {--kek,--recovery-key,--share} @
-{backup history,history} x --recovery-key recovery.key --from @streamed
-{backup diff a@1 a@2,backup history x,history x,backup verify a,changes,ui --no-browser} {--seal-config,--seal-key} @
+history x {--kek,--recovery-key,--share} @
+history x --recovery-key recovery.key --from @streamed
+{backup diff a@1 a@2,history x,backup verify a,changes,ui --no-browser} {--seal-config,--seal-key} @
 {changes,find x} {--kek,--recovery-key,--share} @
 cluster enroll --file @
 cluster enroll a {--recovery-pub,--recovery-key} @
 cluster enroll a --again {--kek,--share,--recovery-key recovery.key --kubeconfig} @
 cluster {approve-lineage,pin} a --kubeconfig @
 cluster register a --signing-key @
-cluster token create --count 1 --recovery-key @
+cluster token create --count 1 --recovery-pub @
 consul {list,verify} @streamed
 consul get @streamed key
 coordinator run --config @
@@ -51,8 +51,8 @@ coordinator move --address ADDRESS --config @
 coordinator recover --force-single --config @
 drill --cluster a --to-kubernetes --kubeconfig k {--kek,--recovery-key,--share} @
 drill --cluster a --to-kubernetes --recovery-key recovery.key --kubeconfig @
-fleet init --dir new --listen ADDRESS --name a {--recovery-pub,--recovery-key} @
-fleet init --dir new --listen ADDRESS --name a --recovery-key k/recovery.pub {--settings,--policy} @
+fleet init --dir new --listen ADDRESS {--name a --recovery-pub,--from-snapshot point.srx --recovery-key} @
+fleet init --dir new --listen ADDRESS --name a --recovery-pub k/recovery.pub {--settings,--policy} @
 fleet init --dir new --listen ADDRESS --recovery-key recovery.key --from-snapshot @streamed
 fleet init --dir new --listen ADDRESS --from-snapshot point.srx --share @
 fleet recover --namespace a --kubeconfig @
@@ -81,8 +81,8 @@ neuvector diff {@ export.conf,export.conf @,export.conf export.conf --keys @}
 neuvector {split,join} --to new {@,export.conf --keys @}
 open --from point.srx {--kek,--recovery-key,--share} @
 open --recovery-key recovery.key --from @streamed
-user add a --role viewer --recovery-key @
-user profile --recovery-key @
+user add a --role viewer --recovery-pub @
+user profile --recovery-pub @
 user enroll --dir new --token-file @
 user recover --dir new --recovery-key recovery.key --config @
 user recover --dir new --config c/coordinator.toml {--recovery-key,--share} @
@@ -197,7 +197,7 @@ impl InputFixtures {
         for line in [
             "agent init --dir a",
             "key init --out k --seed-file k/recovery.key",
-            "fleet init --dir c --name a --listen ADDRESS --recovery-key k/recovery.pub",
+            "fleet init --dir c --name a --listen ADDRESS --recovery-pub k/recovery.pub",
         ] {
             let ran = run_in(files.directory.path(), files.with_address(line).split(' '));
             assert_eq!(ran.code, 0, "{}", ran.stderr);

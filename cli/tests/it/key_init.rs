@@ -66,7 +66,7 @@ fn run_on_terminal(directory: &Path, arguments: &[&str]) -> CliRunOutput {
 #[test]
 fn key_init_without_a_directory_prints_shares_once() {
     let directory = tempfile::tempdir().unwrap();
-    let arguments = ["key", "init", "--shares", "4", "--threshold", "2"];
+    let arguments = ["key", "init", "--share-count", "4", "--threshold", "2"];
     let made = run_on_terminal(directory.path(), &arguments);
     assert_eq!(made.code, 0, "{}", made.stderr);
     assert_eq!(names(directory.path()), ["recovery.pub"]);
@@ -88,7 +88,7 @@ fn key_init_without_a_directory_prints_shares_once() {
     assert!(!again.stdout.contains("srshare1"), "{}", again.stdout);
 
     let many = tempfile::tempdir().unwrap();
-    let arguments = ["key", "init", "--shares", "64", "--threshold", "64"];
+    let arguments = ["key", "init", "--share-count", "64", "--threshold", "64"];
     let made = run_on_terminal(many.path(), &arguments);
     assert_eq!(made.stdout.matches("\n  srshare1 ").count(), 64, "{}", made.stdout);
 
@@ -121,7 +121,7 @@ fn key_init_failure_leaves_no_partial_output() {
     for (shares, threshold) in
         [("5", "6"), ("5", "1"), ("5", "0"), ("0", "0"), ("65", "3"), ("300", "3")]
     {
-        let numbers = ["--shares", shares, "--threshold", threshold];
+        let numbers = ["--share-count", shares, "--threshold", threshold];
         let ran = run_in(directory.path(), ["key", "init", "--out", "k"].iter().chain(&numbers));
         assert_eq!(ran.code, 2, "{threshold} of {shares}: {}", ran.stderr);
         assert!(!directory.path().join("k").exists());
@@ -157,7 +157,7 @@ fn git_adds_the_users_files_but_no_keys() {
     for name in ["given", "fleet-given", "agent-given"] {
         std::fs::create_dir(root.join(name)).unwrap();
     }
-    let fleet = "fleet init --name f --recovery-key recovery.pub --listen 127.0.0.1:7401 --dir";
+    let fleet = "fleet init --name f --recovery-pub recovery.pub --listen 127.0.0.1:7401 --dir";
     for line in [
         "key init --out new/keys",
         "key init --out . --seed-file seed[1]",

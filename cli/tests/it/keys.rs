@@ -85,8 +85,8 @@ fn a_signing_key_must_be_hex_or_a_file() {
         |key: &str| run_in(directory.path(), ["cluster", "register", "a", "--signing-key", key]);
     for (key, code, expected) in [
         ("12ab", 2, "\"12ab\""),
-        ("garbage", 7, "unrecognized"),
-        ("keys/recovery.key", 7, "private recovery key"),
+        ("garbage", 6, "the first line is invalid"),
+        ("keys/recovery.key", 7, "another kind of key"),
         // A valid key gets as far as loading `operator.toml`, which is missing here.
         ("agent/signing.key", 2, "operator.toml"),
         (&"ab".repeat(32), 2, "operator.toml"),

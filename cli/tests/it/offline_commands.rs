@@ -26,7 +26,7 @@ fn restore_rejects_missing_or_conflicting_selectors() {
         (&[][..], "--from FILE"),
         (&["--at", "14:05"], "--from FILE"),
         (&["--cluster", "a", "--at", "tomorrow"], "\"tomorrow\""),
-        (&["--cluster", "a", "--at", "now", "--point", "1"], "'--at <TIME>'"),
+        (&["--cluster", "a", "--at", "now", "--backup", "1"], "'--at <TIME>'"),
         (&["--cluster", "a", "--from", "file"], "--from FILE"),
         (&["--at", "now", "--from", "file"], "--from FILE"),
         (&["a@1", "--from", "file"], "--from FILE"),
@@ -34,9 +34,9 @@ fn restore_rejects_missing_or_conflicting_selectors() {
         (&["a", "--deleted", "--since", "1h", "--partial"], "--partial"),
         (&["a", "--from", "ftp://none"], "s3://BUCKET/PREFIX"),
         (&["a", "--fingerprint", "abc"], "--fingerprint"),
-        (&["--point", "7"], "--cluster NAME"),
-        (&["--point", "a"], "CLUSTER@NUMBER"),
-        (&["--cluster", "a", "--point", "b@1"], "b@1"),
+        (&["--backup", "7"], "--cluster NAME"),
+        (&["--backup", "a"], "CLUSTER@NUMBER"),
+        (&["--cluster", "a", "--backup", "b@1"], "b@1"),
         (&["--cluster", "a", "--include", "*[z-"], "--include: "),
         (&["--cluster", "a", "--on-conflict", "ask"], "invalid value 'ask'"),
         (&["a", "--cluster", "a"], "--cluster"),
@@ -51,10 +51,10 @@ fn restore_rejects_missing_or_conflicting_selectors() {
         (&["--cluster", "a", "--context", "b"], "'--context'"),
         (&["--cluster", "a", "--kubeconfig", "f"], "'--kubeconfig'"),
         (&["--cluster", "a", "--socket", "s"], "'--socket'"),
-        (&["--cluster", "a", "--label", "x=1", "--label", "x=2"], "\"2\""),
-        (&["--cluster", "a", "--label", "x=1,x==2"], "\"2\""),
-        (&["--cluster", "a", "--label", "x>1"], "\"x>1\""),
-        (&["--cluster", "a", "--label", "x in (1,2"], "\"x in (1,2\""),
+        (&["--cluster", "a", "--selector", "x=1", "--selector", "x=2"], "\"2\""),
+        (&["--cluster", "a", "--selector", "x=1,x==2"], "\"2\""),
+        (&["--cluster", "a", "--selector", "x>1"], "\"x>1\""),
+        (&["--cluster", "a", "--selector", "x in (1,2"], "\"x in (1,2\""),
     ] {
         let ran = restore(args);
         assert_eq!(ran.code, 2, "{args:?}: {}", ran.stderr);
@@ -105,12 +105,8 @@ fn a_non_export_file_is_rejected() {
         &["backup", "show", "--from", "file"],
     ] {
         let ran = run_in(directory.path(), args);
-        assert_eq!(ran.code, 2, "{args:?}: {}", ran.stderr);
-        assert!(
-            ran.stderr.contains("unrecognized") && ran.stderr.contains("exported backup"),
-            "{args:?}: {}",
-            ran.stderr
-        );
+        assert_eq!(ran.code, 6, "{args:?}: {}", ran.stderr);
+        assert!(ran.stderr.contains("not a strongroom export"), "{args:?}: {}", ran.stderr);
     }
     assert!(!directory.path().join("out").exists());
 }
@@ -130,7 +126,7 @@ fn dev_rejects_unsafe_data_and_target_directories() {
     ] {
         let ran = run_in(
             directory.path(),
-            ["dev", "--once", "--source", "source", "--restore-to", out, "--data", data],
+            ["dev", "--once", "--source-dir", "source", "--restore-to", out, "--data", data],
         );
         assert_eq!(ran.code, code, "{}", ran.stderr);
         assert!(ran.stderr.contains(expected), "{}", ran.stderr);
@@ -143,7 +139,7 @@ fn dev_rejects_unsafe_data_and_target_directories() {
 fn findings_commands_require_user_credentials() {
     let directory = tempfile::tempdir().unwrap();
     for args in [&["finding", "list"][..], &["finding", "clear", "--kind", "disk-full"]] {
-        let ran = run_in(directory.path(), ["--operator-dir", "nowhere"].iter().chain(args));
+        let ran = run_in(directory.path(), ["--user-dir", "nowhere"].iter().chain(args));
         assert_eq!(ran.code, 2, "{args:?}: {}", ran.stderr);
         assert!(ran.stderr.starts_with("error[INVALID_CONFIG]: "), "{}", ran.stderr);
         assert!(ran.stderr.contains("nowhere/operator.toml"), "{}", ran.stderr);
@@ -151,15 +147,12 @@ fn findings_commands_require_user_credentials() {
 }
 
 #[test]
-fn the_user_directory_comes_from_either_variable() {
+fn the_removed_variable_for_the_user_directory_is_refused() {
     for (new, old, line, expected) in [
         ("/new", "", "status", "/new/operator.toml"),
-        ("", "/old", "status", "/old/operator.toml"),
-        ("/same", "/same/", "status", "/same/operator.toml"),
-        ("/new", "/old", "status", "is /new, but its earlier name STRONGROOM_OPERATOR_DIR is /old"),
-        ("/usr", "/usr/bin/..", "status", "/usr/operator.toml"),
-        ("/new", "/old", "backup list --user-dir /flag", "/flag/operator.toml"),
-        ("/new", "/old", "--user-dir /flag backup list", "/flag/operator.toml"),
+        ("/new", "", "--user-dir /flag backup list", "/flag/operator.toml"),
+        ("", "/old", "status", "set STRONGROOM_USER_DIR instead"),
+        ("/new", "/old", "status", "set STRONGROOM_USER_DIR instead"),
     ] {
         let variables = [("STRONGROOM_USER_DIR", new), ("STRONGROOM_OPERATOR_DIR", old)];
         let ran = strongroom().envs(variables).args(line.split(' ')).output().unwrap();
@@ -174,11 +167,11 @@ fn every_time_flag_prints_the_parsed_time() {
     let directory = tempfile::tempdir().unwrap();
     assert_eq!(run_in(directory.path(), ["agent", "init", "--dir", "agent"]).code, 0);
     let restore = ["restore", "--cluster", "a", "--to", "out", "--kek", "agent/kek.key", "--at"];
-    let export = ["backup", "export", "--offline", "agent", "--out", "out", "--at"];
+    let export = ["backup", "export", "--data-dir", "agent", "--out", "out", "--at"];
     let run = |args: &[&str], moment: &str| {
         let mut command = strongroom();
         command.current_dir(directory.path()).env("TZ", "Europe/Berlin");
-        command.args(["--operator-dir", "nowhere"]).args(args).arg(moment);
+        command.args(["--user-dir", "nowhere"]).args(args).arg(moment);
         let ran = command.output().unwrap();
         assert!(!ran.status.success(), "{args:?}");
         String::from_utf8(ran.stderr).unwrap()

@@ -26,7 +26,7 @@ fn only_server_commands_are_refused_without_linux() {
         ("agent run --config agent.toml", true),
         ("agent enroll --token-file token --dir agent", true),
         ("dev", true),
-        ("fleet init --name prod --recovery-key r.pub --dir d --listen 127.0.0.1:7401", true),
+        ("fleet init --name prod --recovery-pub r.pub --dir d --listen 127.0.0.1:7401", true),
         ("fleet renew --config coordinator.toml", true),
         ("fleet recover --from s3://b/p --shares --dir d --listen 127.0.0.1:7401", true),
         ("fleet recover --namespace strongroom --shares", false),

@@ -163,7 +163,7 @@ fn every_decrypting_command_accepts_shares() {
         &["snapshot", "restore", "absent"],
         &["fleet", "init", "--from-snapshot", "absent", "--dir", "d", "--listen", "127.0.0.1:1"],
     ] {
-        let mut few = vec!["--operator-dir", "nowhere"];
+        let mut few = vec!["--user-dir", "nowhere"];
         few.extend(arguments.iter().chain(&three[..4]));
         let ran = holders.run(&few);
         assert_eq!(ran.code, if arguments[0] == "snapshot" { 2 } else { 7 }, "{}", ran.stderr);
@@ -251,7 +251,7 @@ fn shares_with_different_faults_give_distinct_errors() {
             vec!["whole"],
             7,
             "WRONG_KEY",
-            vec!["whole ".into(), "private recovery key".into()],
+            vec!["whole: ".into(), "not a recovery key share".into()],
         ),
         (
             "right checksums, another key",
@@ -426,7 +426,7 @@ fn key_verify_decrypts_files_without_writing() {
             "INVALID_ARGUMENT",
             "--wraps wraps.bundle",
         ),
-        (&others, &["--file", "share-1"], "INVALID_ARGUMENT", "exported backup"),
+        (&others, &["--file", "share-1"], "DAMAGED", "not a strongroom export"),
         (&others, &["--file", "point.srx"], "WRONG_KEY", "recovery key"),
         (&others, &["--file", "absent"], "LOCAL_IO", "absent"),
     ] {

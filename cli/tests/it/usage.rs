@@ -68,8 +68,8 @@ fn usage_errors_exit_2_with_a_one_line_message() {
         (&["backup", "show"], "no backup"),
         (&["finding", "clear"], "--kind"),
         (&["finding", "clear", "--kind", "a", "--cluster", "b", "--node", "1"], "--node"),
-        (&["dev", "--once"], "--source"),
-        (&["dev", "--tour", "--once", "--source", "a", "--restore-to", "b"], "--tour"),
+        (&["dev", "--once"], "--source-dir"),
+        (&["dev", "--tour", "--once", "--source-dir", "a", "--restore-to", "b"], "--tour"),
         (&["dev", "--tour", "--clean"], "--tour"),
         (&["--log-level", "a=b=c", "status"], "--log-level"),
     ] {

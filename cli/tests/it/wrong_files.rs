@@ -1,77 +1,42 @@
-//! Tests that every command identifies a file of the wrong type. A file is reported as damaged only
-//! if it could be of the expected type.
+//! Tests the errors for a file of the wrong type.
 
 use std::path::Path;
 
 use crate::run_in;
 
-/// Creates files of many types, and returns each path with its description in error messages.
-fn files(directory: &Path) -> Vec<(&'static str, &'static str)> {
+/// Creates files of many types.
+fn files(directory: &Path) {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let made = |words: &str| assert_eq!(run_in(directory, words.split(' ')).code, 0, "{words}");
     made("agent init --dir a");
     made("key init --out k --seed-file k/recovery.key");
     let copy = |from, to| std::fs::copy(root.join(from), directory.join(to)).unwrap();
     copy("tests/fixtures/export/export-v1.tar", "point.srx");
-    copy("sources/vault/format/tests/fixtures/vault/one-term.snap", "vault.snap");
     let write = |name, bytes: &[u8]| std::fs::write(directory.join(name), bytes).unwrap();
     write("fleet.snap", &zstd::encode_all(&b"meta.json\0\0\0"[..], 0).unwrap());
-    write("agent.toml", b"cluster = \"harbour\"\ncoordinators = []\n");
-    vec![
-        ("a/kek.key", "a cluster key"),
-        ("a/signing.key", "a signing key"),
-        ("k/recovery.pub", "a public recovery key"),
-        ("point.srx", "an exported backup"),
-        ("vault.snap", "a Vault or Consul snapshot"),
-        ("fleet.snap", "a coordinator snapshot"),
-        ("agent.toml", "an agent config"),
-    ]
 }
 
 #[test]
-fn a_wrong_file_type_is_identified_in_the_error() {
+fn a_wrong_file_is_named_but_not_echoed() {
     let directory = tempfile::tempdir().unwrap();
-    let files = files(directory.path());
-    for (words, wanted, code) in [
-        ("restore --from point.srx --to out --kek", "a cluster key", "WRONG_KEY"),
-        ("backup show --from point.srx --recovery-key", "a private recovery key", "WRONG_KEY"),
-        ("backup verify --from point.srx --share", "a recovery key share", "WRONG_KEY"),
-        ("cluster register harbour --signing-key", "a signing key", "WRONG_KEY"),
-        ("restore --to out --kek a/kek.key --from", "an exported backup", "INVALID_ARGUMENT"),
-        (
-            "key verify --recovery-key k/recovery.key --file",
-            "an exported backup",
-            "INVALID_ARGUMENT",
-        ),
-        ("snapshot inspect", "a coordinator snapshot", "INVALID_ARGUMENT"),
-        ("audit verify", "an exported audit log", "INVALID_"),
-        ("backup now --config", "an agent config", "INVALID_CONFIG"),
-        ("coordinator run --config", "a coordinator config", "INVALID_CONFIG"),
-        ("cluster enroll --file", "a list of clusters", "INVALID_"),
-        ("source discover --kubeconfig", "a kubeconfig", "INVALID_CONFIG"),
+    files(directory.path());
+    let file = "k/share-1-of-5.txt";
+    let share = std::fs::read_to_string(directory.path().join(file)).unwrap();
+    let secret = share.lines().find(|line| line.starts_with("srshare1")).unwrap();
+    for (words, expected) in [
+        ("restore --from point.srx --to out --kek", "another kind of key"),
+        ("backup show --from point.srx --recovery-key", "another kind of key"),
+        ("cluster enroll harbour --recovery-key", "another kind of key"),
+        ("restore --to out --kek a/kek.key --from", "not a strongroom export"),
+        ("snapshot inspect", "not a strongroom snapshot"),
+        ("backup now --config", "INVALID_CONFIG"),
+        ("coordinator run --config", "INVALID_CONFIG"),
+        ("source discover --kubeconfig", "INVALID_CONFIG"),
     ] {
-        // Coordinator snapshots also contain the audit log.
-        // A restore accepts a server's own snapshot.
-        let is_taken = |file: &str| {
-            words == "audit verify" && file == "fleet.snap"
-                || words.starts_with("restore --to") && file == "vault.snap"
-        };
-        for (file, is) in files.iter().filter(|(file, is)| *is != wanted && !is_taken(file)) {
-            let ran = run_in(directory.path(), words.split(' ').chain([*file]));
-            let (first_line, help) = ran.stderr.split_once('\n').unwrap();
-            assert!(
-                first_line.starts_with(&format!("error[{code}")),
-                "{words} {file}: {first_line}"
-            );
-            assert!(
-                first_line.ends_with(&format!("{file} is {is}, not {wanted}")),
-                "{words}: {first_line}"
-            );
-            assert!(help.starts_with("  help: pass ") && !help.contains("copy"), "{words}: {help}");
-        }
+        let stderr = run_in(directory.path(), words.split(' ').chain([file])).stderr;
+        assert!(stderr.contains(file) && stderr.contains(expected), "{words}: {stderr}");
+        assert!(!stderr.contains(secret), "{words}: {stderr}");
     }
-    let ran = run_in(directory.path(), "backup show --from point.srx --share a/kek.key".split(' '));
-    assert!(ran.stderr.ends_with(" --kek\n"), "{}", ran.stderr);
 }
 
 #[test]

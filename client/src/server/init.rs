@@ -118,7 +118,9 @@ pub async fn initialize_fleet(
                      not its shares",
                 )
                 .with_flags()
-                .with_remedy("pass recovery.pub with --recovery-pub, and omit the shares")
+                .with_remedy(
+                    "pass recovery.pub with --recovery-pub, and omit the shares and --recovery-key",
+                )
             })?;
             let recovery = keys::recovery_public(public)?;
             let user = user.unwrap_or(DEFAULT_ADMIN_NAME).to_owned();

@@ -37,8 +37,12 @@ pub fn clear_command(finding: &v1::Finding) -> String {
 
 /// Returns the remedy with this finding's values in its commands, so that users can paste them.
 pub fn completed_remedy(finding: &v1::Finding) -> String {
-    // Findings that an older release stored use the earlier spelling.
-    let mut remedy = finding.remedy.replace(" --point ", " --backup ");
+    // Findings that earlier releases stored use these names.
+    let mut remedy = finding
+        .remedy
+        .replace(" --point", " --backup")
+        .replace("`strongroom operator ", "`strongroom user ")
+        .replace("`strongroom backup history ", "`strongroom history ");
     let cluster = &finding.cluster_name;
     if !cluster.is_empty() {
         let name = quoted(cluster);
@@ -62,4 +66,22 @@ pub fn completed_remedy(finding: &v1::Finding) -> String {
             remedy.replace("backup diff`", &format!("backup diff {backup} {}`", quoted(cluster)));
     }
     remedy.replace("`strongroom finding clear`", &clear_command(finding))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stored_remedy_recommends_current_names() {
+        for (stored, shown) in [
+            ("`strongroom restore --point`", "`strongroom restore --backup`"),
+            ("`strongroom operator revoke NAME`", "`strongroom user revoke ann`"),
+            ("`strongroom backup history a.json`", "`strongroom history a.json`"),
+        ] {
+            let (remedy, subject) = (stored.to_owned(), "ann".to_owned());
+            let finding = v1::Finding { remedy, subject, ..Default::default() };
+            assert_eq!(completed_remedy(&finding), shown);
+        }
+    }
 }

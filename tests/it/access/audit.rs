@@ -187,7 +187,7 @@ async fn audit_log_is_replicated_and_survives_node_loss() {
     let refused = client.export_audit(v1::ExportAuditRequest {}).await.answer();
     assert_refused("an agent", refused, Code::PermissionDenied, &["role viewer"]);
     until_true("that is in it", async || {
-        !list(&viewer_cli, &["--act", "list-acts", "--refused"]).await.is_empty()
+        !list(&viewer_cli, &["--action", "list-acts", "--refused"]).await.is_empty()
     })
     .await;
     // A newly joined node gets the entire log.
@@ -216,7 +216,7 @@ async fn check_filters(fleet: &Fleet, all: &[Value]) {
     let [role, name] = ["role", "name"].map(|key| users[0]["actor"][key].as_str().expect(key));
     let shown = list(&cli, &["--actor", &format!("{role} {name}")]).await;
     assert!(!shown.is_empty() && shown.iter().all(|e| e["actor"]["name"] == name));
-    let of = list(&cli, &["--cluster", "harbour", "--act", "commit-point"]).await;
+    let of = list(&cli, &["--cluster", "harbour", "--action", "commit-point"]).await;
     assert_eq!(of.len(), 1);
     let newest = list(&cli, &["--limit", "2"]).await;
     assert_eq!(newest.len(), 2);
@@ -229,7 +229,7 @@ async fn check_filters(fleet: &Fleet, all: &[Value]) {
     let is_before = |e: &Value| e["time"].as_str() <= Some(cut);
     assert!(!until.is_empty() && until.iter().all(is_before));
     assert!(!since.is_empty() && since.iter().all(|e| e["time"].as_str() >= Some(cut)));
-    let slips = ["audit", "list", "--act", "commit-piont", "--actor", "agent"];
+    let slips = ["audit", "list", "--action", "commit-piont", "--actor", "agent"];
     let stderr = Cli::finish(cli.table_command(&slips)).await.success().stderr;
     assert!(stderr.contains("--action \"commit-piont\""), "{stderr}");
     assert!(!stderr.contains("--actor"), "{stderr}");
@@ -353,7 +353,7 @@ async fn export_and_snapshot(fleet: &Fleet, viewer: &Cli) {
     viewer.json(&["audit", "export", "--out", &later]).await;
     let seen = alone.json(&["audit", "verify", &later, "--continues", &export]).await;
     assert_eq!(seen["continues"], exported["head"], "{seen}");
-    let events = alone.json(&["audit", "list", "--file", &later, "--act", "export-audit"]).await;
+    let events = alone.json(&["audit", "list", "--file", &later, "--action", "export-audit"]).await;
     assert_eq!(events.as_array().map(Vec::len), Some(2), "{events}");
     let by_name = alone.table_command(&["audit", "list", "harbour", "--file", &later]);
     let by_name = Cli::finish(by_name).await.success();
@@ -415,7 +415,7 @@ async fn audit_aggregates_flood_of_refusals() {
         register_refused(&viewer, &fleet.address(1 + round % 3)).await;
     }
     until_true("it is recorded", async || {
-        !list(&cli, &["--act", "register-cluster", "--refused"]).await.is_empty()
+        !list(&cli, &["--action", "register-cluster", "--refused"]).await.is_empty()
     })
     .await;
     // Refusals by the state machine are aggregated too.
@@ -431,9 +431,9 @@ async fn audit_aggregates_flood_of_refusals() {
         assert_refused("an epoch of nobody's", refused, Code::StaleEpoch, &["77"]);
     }
     tokio::time::sleep(std::time::Duration::from_secs(3)).await;
-    let flood = list(&cli, &["--act", "register-cluster", "--refused", "--limit", "0"]).await;
+    let flood = list(&cli, &["--action", "register-cluster", "--refused", "--limit", "0"]).await;
     assert!(flood.len() <= 2, "{flood:#?}");
-    let by_state = list(&cli, &["--act", "open-upload", "--refused", "--limit", "0"]).await;
+    let by_state = list(&cli, &["--action", "open-upload", "--refused", "--limit", "0"]).await;
     // The test may span a minute boundary.
     assert!((1..=2).contains(&by_state.len()), "{by_state:#?}");
     let after = assert_audit_intact(&fleet, 1).await;
@@ -465,7 +465,7 @@ async fn audit_aggregates_flood_of_refusals() {
     let refused = peer.vote(vote).await.answer();
     assert_refused("an agent", refused, Code::PermissionDenied, &["coordinator's certificate"]);
     until_true("it is recorded", async || {
-        !list(&cli, &["--act", "call-peer", "--refused"]).await.is_empty()
+        !list(&cli, &["--action", "call-peer", "--refused"]).await.is_empty()
     })
     .await;
 }
@@ -484,14 +484,14 @@ async fn audit_records_forced_recovery() {
     Cli::without_user().json(&sure).await;
     fleet.start_node(1).await;
     let cli = cli_at(&fleet, 1, Role::Viewer);
-    let forced = list(&cli, &["--act", "recover-by-force"]).await;
+    let forced = list(&cli, &["--action", "recover-by-force"]).await;
     assert_eq!(forced.len(), 1, "{forced:?}");
     assert_eq!(
         (&forced[0]["actor"]["kind"], &forced[0]["actor"]["name"]),
         (&"console".into(), &"1".into())
     );
     assert_eq!(forced[0]["subject"]["node_id"], 1);
-    assert_eq!(list(&cli, &["--act", "register-cluster"]).await.len(), 1, "and what was before");
+    assert_eq!(list(&cli, &["--action", "register-cluster"]).await.len(), 1, "and what was before");
     let seen = cli.json(&["audit", "verify"]).await;
     assert_eq!(seen["verdict"], "good", "{seen}");
 }

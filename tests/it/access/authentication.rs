@@ -256,9 +256,9 @@ async fn revoke_reaches_isolated_coordinator_after_reconnect() {
     stale(&fleet).await.expect("an operator");
     assert!(fleet.node_mut(off).stop().await.success());
     // The certificate was issued externally, so the fleet does not know the name.
-    let unknown = fleet.admin_cli().run(&["operator", "revoke", "bob"]).await;
+    let unknown = fleet.admin_cli().run(&["user", "revoke", "bob"]).await;
     unknown.assert_refused("nobody known", Code::NothingMatches, &["--unlisted"]);
-    fleet.admin_cli().json(&["operator", "revoke", "bob", "--unlisted"]).await;
+    fleet.admin_cli().json(&["user", "revoke", "bob", "--unlisted"]).await;
     fleet.node_mut(leader).kill();
     fleet.node_mut(other).kill();
     fleet.node_mut(off).start();

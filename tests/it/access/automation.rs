@@ -212,7 +212,7 @@ async fn automation_labels_never_weaken_protection_or_widen_access() {
                 "-l",
                 "grant=y",
                 "--yes",
-                "--fingerprint",
+                "--user-fingerprint",
                 shown["fingerprint"].as_str().unwrap(),
             ],
         )

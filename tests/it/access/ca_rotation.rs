@@ -164,7 +164,7 @@ async fn authority_rotation_keeps_backups_and_locks_out_thief() {
         fleet.hosts[host].start();
     }
     fleet.wait_until_serving().await;
-    let events = fleet.json(0, &["audit", "list", "--act", "rotate-authority"]).await;
+    let events = fleet.json(0, &["audit", "list", "--action", "rotate-authority"]).await;
     assert_eq!(events.as_array().map(Vec::len), Some(2));
     drop(harbour.process.take());
 }

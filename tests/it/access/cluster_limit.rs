@@ -158,7 +158,9 @@ async fn personal_key_restores_within_limit(limited: &LimitedFleet) {
     fleet.json(0, &["access", "init", "--recovery-key", text(&recovery)]).await;
     let key = run(user, &["access", "fingerprint"]).await;
     let fingerprint = key["fingerprint"].as_str().unwrap();
-    fleet.json(0, &["access", "grant", "alice", "--all", "-y", "--fingerprint", fingerprint]).await;
+    fleet
+        .json(0, &["access", "grant", "alice", "--all", "-y", "--user-fingerprint", fingerprint])
+        .await;
     assert_eq!(run(user, &["access", "list"]).await["grants"][0]["clusters"], json!([OWN]));
 
     let out = fleet.directory().join("personal");

@@ -247,7 +247,7 @@ async fn enroll_detects_substituted_recovery_key() {
     let made = Cli::without_user().run(&["key", "init", "--out", text(&strange)]).await;
     let _ = made.success();
     let strange = strange.join("recovery.pub");
-    let arguments = ["cluster", "enroll", "quay", "--recovery-key", text(&strange)];
+    let arguments = ["cluster", "enroll", "quay", "--recovery-pub", text(&strange)];
     let refused = fleet.run_as_admin(0, &arguments).await;
     refused.assert_refused(
         "another recovery key",
@@ -295,12 +295,11 @@ pub(crate) async fn enroll_user(
     role: &str,
     more: &[&str],
 ) -> PathBuf {
-    let arguments = ["operator", "add", name, "--role", role];
+    let arguments = ["user", "add", name, "--role", role];
     let made = fleet.json(0, &[&arguments[..], more].concat()).await;
     let token = made["token"].as_str().expect("a token");
     let directory = fleet.directory().join(format!("operator-{name}"));
-    let done =
-        Cli::without_user().run(&["operator", "enroll", token, "--dir", text(&directory)]).await;
+    let done = Cli::without_user().run(&["user", "enroll", token, "--dir", text(&directory)]).await;
     assert_eq!(done.success().json()["role"], role);
     directory
 }
@@ -311,7 +310,7 @@ pub(super) fn user_tls(directory: &Path) -> TlsFiles {
 }
 
 pub(crate) async fn operate(directory: &Path, arguments: &[&str]) -> CliOutput {
-    let mut all = vec!["--operator-dir", text(directory)];
+    let mut all = vec!["--user-dir", text(directory)];
     all.extend(arguments);
     Cli::without_user().run(&all).await
 }
@@ -350,10 +349,10 @@ async fn enroll_with_shared_token_needs_approval() {
     let unnamed = agents[0].enroll(&token, &[]).await;
     unnamed.assert_refused("without a name", Code::InvalidArgument, &["--name"]);
     for (agent, name) in agents.iter().zip(["north", "south"]) {
-        let waits = agent.enroll(&token, &["--name", name, "--wait", "1s"]).await;
+        let waits = agent.enroll(&token, &["--name", name, "--timeout", "1s"]).await;
         waits.assert_refused("nobody approved", Code::Unavailable, &["cluster approve"]);
     }
-    let third = agents[2].enroll(&token, &["--name", "west", "--wait", "1s"]).await;
+    let third = agents[2].enroll(&token, &["--name", "west", "--timeout", "1s"]).await;
     third.assert_refused("the third of two", Code::PermissionDenied, &[REFUSED]);
     let waiting = fleet.json(0, &["cluster", "pending"]).await;
     assert_eq!(waiting.as_array().expect("a list").len(), 2, "{waiting}");
@@ -373,11 +372,12 @@ async fn enroll_with_shared_token_needs_approval() {
 #[tests::simulated]
 async fn auto_approved_token_enrolls_new_clusters_until_revoked() {
     let fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
-    let create = "cluster token create --count 3 --ttl 1h --label env=edge --auto-approve --quiet";
+    let create =
+        "cluster token create --count 3 --expires 1h --label env=edge --auto-approve --quiet";
     let printed = fleet.run_as_admin(0, &create.split(' ').collect::<Vec<_>>()).await.success();
     let token = printed.stdout.trim_end();
     let [first, second] = ["first", "second"].map(|name| EnrolledAgent::in_directory(&fleet, name));
-    let _ = first.enroll(token, &["--name", "north", "--wait", "1s"]).await.success();
+    let _ = first.enroll(token, &["--name", "north", "--timeout", "1s"]).await.success();
     let taken = second.enroll(token, &["--name", "north"]).await;
     taken.assert_refused("a taken name", Code::AlreadyExists, &["choose another name"]);
     let listed = fleet.json(0, &["cluster", "token", "list"]).await;

@@ -25,9 +25,10 @@ async fn wrong_keys_do_not_block_the_next_attempt() {
     Cli::without_user().json(&["agent", "init", "--dir", text(&other)]).await;
     let token = cluster_token(&fleet, &["harbour", "--again"]).await;
     let mut agent = EnrolledAgent::in_directory(&fleet, "new");
-    let refused = agent.enroll(&token, &["--keys", text(&other)]).await;
+    let refused = agent.enroll(&token, &["--keys-from", text(&other)]).await;
     refused.assert_refused("the keys of another cluster", Code::WrongKey, &[]);
-    let _ = agent.enroll(&token, &["--keys", text(&lost.directory.join("state"))]).await.success();
+    let _ =
+        agent.enroll(&token, &["--keys-from", text(&lost.directory.join("state"))]).await.success();
     agent.start().await;
     let _ = agent.backup().await.success();
 }

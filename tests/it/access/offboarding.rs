@@ -107,7 +107,9 @@ async fn incident_an_admin_and_signer_leaves() {
         return;
     };
     let (admin, leaver) = (&company.admin, company.hire("leaver", "admin").await);
-    admin.json(&format!("access signer add leaver --fingerprint {}", leaver.fingerprint)).await;
+    admin
+        .json(&format!("access signer add leaver --user-fingerprint {}", leaver.fingerprint))
+        .await;
     assert!(leaver.restore(&company.in_bucket("harbour")).await.is_ok());
     let reusable = token(&leaver, "cluster token create --auto-approve --count 5").await;
     let quay = EnrolledAgent::in_directory(&company.sso.fleet, "quay");

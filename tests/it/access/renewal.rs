@@ -61,7 +61,7 @@ async fn renewal_of_all_certificates_needs_no_restart() {
         nodes["nodes"].as_array().expect("nodes").iter().all(|node| node["reachable"] == true)
     })
     .await;
-    let listed = fleet.json(0, &["operator", "list"]).await;
+    let listed = fleet.json(0, &["user", "list"]).await;
     let names = listed.as_array().expect("a list").iter().map(|user| &user["name"]);
     assert_eq!(names.collect::<Vec<_>>(), ["admin", "ann"], "{listed}");
     let renewed = fleet.json(0, &["audit", "list"]).await;
@@ -129,7 +129,7 @@ async fn certificates_expired_are_recovered_by_runbook() {
         word.expect("a token").to_owned()
     };
     let token = token_of(&page.run_in(&host, &variables).await);
-    let enrolled = ["operator", "enroll", &token, "--dir", text(&ann)];
+    let enrolled = ["user", "enroll", &token, "--dir", text(&ann)];
     assert_eq!(Cli::without_user().run(&enrolled).await.success().json()["again"], true);
     let _ = operate(&ann, &["status"]).await.success();
     let token = token_of(&page.run_in(&host, &variables).await);

@@ -66,13 +66,13 @@ async fn revoke_ends_open_streams_and_every_new_request() {
     let (of_bob, of_ann) =
         (TestPrincipal::from_files(&user_tls(&bob)), TestPrincipal::from_files(&user_tls(&ann)));
     let (cut, stays) = (watch(&of_bob, &address).await, watch(&of_ann, &address).await);
-    let own = operate(&bob, &["operator", "revoke", "bob"]).await;
+    let own = operate(&bob, &["user", "revoke", "bob"]).await;
     own.assert_refused("oneself", Code::Conflict, &["your own"]);
-    let refused = operate(&ann, &["operator", "revoke", "bob"]).await;
+    let refused = operate(&ann, &["user", "revoke", "bob"]).await;
     refused.assert_refused("a viewer", Code::PermissionDenied, &["role admin"]);
-    let typo = operate(&bob, &["operator", "revoke", "annn"]).await;
+    let typo = operate(&bob, &["user", "revoke", "annn"]).await;
     typo.assert_refused("a typo", Code::NothingMatches, &["\"annn\"", " ann?"]);
-    let done = fleet.json(0, &["operator", "revoke", "bob"]).await;
+    let done = fleet.json(0, &["user", "revoke", "bob"]).await;
     assert_eq!((&done["revoked"], &done["was_known"]), (&true.into(), &true.into()));
     let status = wait_for_stream_error(cut).await;
     assert_eq!(ApiError::from(status).code(), Code::Unauthenticated);
@@ -151,7 +151,7 @@ async fn revoke_through_one_coordinator_ends_streams_on_all_others() {
     let asked = &follower.expect("three nodes").address;
     let directory = fleet.directory().join("asks-a-follower");
     let cli = Cli::for_fleet(&directory, std::slice::from_ref(asked), &fleet.admin());
-    assert_eq!(cli.json(&["operator", "revoke", "bob"]).await["revoked"], true);
+    assert_eq!(cli.json(&["user", "revoke", "bob"]).await["revoked"], true);
     for stream in open {
         assert_eq!(
             ApiError::from(wait_for_stream_error(stream).await).code(),

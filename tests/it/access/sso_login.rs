@@ -111,7 +111,7 @@ impl SsoFleet {
 
     async fn grant(&self, user: &str, key: &Value) {
         let key = key["fingerprint"].as_str().unwrap();
-        let grant = ["access", "grant", user, "--cluster", "harbour", "--fingerprint", key];
+        let grant = ["access", "grant", user, "--cluster", "harbour", "--user-fingerprint", key];
         self.fleet.json(0, &grant).await;
     }
 
@@ -166,7 +166,7 @@ async fn sso_users_log_in_restore_and_lose_access() {
     assert_eq!(ann.json(&["cluster", "list"]).await.as_array().unwrap().len(), 2);
     let key = bob.json(&["access", "fingerprint"]).await;
     it.restore(&bob, &[]).await.assert_refused("without a grant", Code::WrongKey, &[]);
-    let by_identity = ["access", "grant", "bob", "--cluster", "harbour", "--fingerprint"];
+    let by_identity = ["access", "grant", "bob", "--cluster", "harbour", "--user-fingerprint"];
     let by_identity = [&by_identity[..], &[key["fingerprint"].as_str().unwrap()]].concat();
     let refused = it.fleet.run_as_admin(0, &by_identity).await;
     refused.assert_refused("the name at the provider", Code::NothingMatches, &[name]);

@@ -267,7 +267,7 @@ async fn mass_deletion_in_kubernetes_starts_with_the_deletion_timestamp() {
     assert_loss(&agent, DELETION, good).await;
     assert_eq!(severity(&agent, DELETION).await, "warning");
 
-    let held = ["--point", &good.to_string(), "-n", "shop"];
+    let held = ["--backup", &good.to_string(), "-n", "shop"];
     drop(crate::kubernetes::restore::restore(&agent, &server, &held).await.success());
     assert!(server.has(&format!("{maps}/plan-5")).await);
     agent.backup().await;
@@ -393,7 +393,7 @@ async fn slow_mass_deletion_survives_retention_and_restore_names_it() {
     let command = held[0]["command"].as_str().expect("a command");
     let kek = agent.kek();
     let arguments =
-        ["restore", "--point", "harbour@5", "--dry-run", "--to", text(&to), "--kek", text(&kek)];
+        ["restore", "--backup", "harbour@5", "--dry-run", "--to", text(&to), "--kek", text(&kek)];
     let partial = Cli::finish(agent.cli.table_command(&arguments)).await.success();
     assert!(partial.stderr.contains("--backup harbour@1"), "{}", partial.stderr);
     let arguments: Vec<&str> = command.split(' ').skip_while(|word| *word != "restore").collect();

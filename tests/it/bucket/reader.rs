@@ -159,7 +159,7 @@ async fn read_only_access_is_enough_for_every_command() {
     let restore = ["restore", "--from", text(&export), "--to", text(&to), kek[0], kek[1]];
     Cli::without_user().json(&restore).await;
     assert_same(&second, &Tree::read(&to));
-    let history = machine.json("backup history large", &kek).await;
+    let history = machine.json("history large", &kek).await;
     let command = history["items"][0]["states"][1]["command"].as_str().expect("a command");
     let line = command.strip_prefix("strongroom ").expect("a command");
     let from = format!(" --from {}", machine.url);
@@ -176,8 +176,8 @@ async fn read_only_access_is_enough_for_every_command() {
         ("backup list harbor", Code::ClusterNotFound, "did you mean harbour"),
         ("backup show harbour@9", Code::PointNotFound, "backup list --from s3://"),
         ("backup list --stale", Code::InvalidArgument, "--stale"),
-        ("backup export harbour --out x --offline y", Code::InvalidArgument, "--data-dir"),
-        ("backup history large --from x.srx", Code::InvalidArgument, "one bucket"),
+        ("backup export harbour --out x --data-dir y", Code::InvalidArgument, "--data-dir"),
+        ("history large --from x.srx", Code::InvalidArgument, "one bucket"),
     ] {
         machine.run(line, &[]).await.assert_refused(line, code, &[part]);
     }

@@ -273,7 +273,7 @@ async fn move_and_resume(creator: std::path::PathBuf) {
     {
         let mut command = std::process::Command::new(program);
         clear_inherited_env(&mut command);
-        command.args(["dev", "--once", "--restore-to", out, "--source"]).arg(&source);
+        command.args(["dev", "--once", "--restore-to", out, "--source-dir"]).arg(&source);
         command.current_dir(&directory).arg("--data").arg(format!("{out}-state"));
         let done = tests::Cli::finish(command).await;
         assert!(done.exit == 0 && done.stdout.contains(expected), "{}{}", done.stdout, done.stderr);

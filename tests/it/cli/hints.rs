@@ -53,7 +53,7 @@ async fn advice_on_verification_stops_once_cluster_is_pinned() {
 }
 
 #[tests::second_tier]
-async fn advice_suggests_similar_cluster_name() {
+async fn advice_for_an_unknown_cluster_or_backup_is_printed_once() {
     let fleet = SharedFleet::fleet().await;
     let name = format!("lighthouse-{}", fleet.cluster());
     let agent = Agent::enroll(&fleet, &name, &fleet.scratch("source"), &[]).await;
@@ -62,12 +62,8 @@ async fn advice_suggests_similar_cluster_name() {
     for words in
         [&["backup", "list", "--cluster", &typo][..], &["backup", "show", &format!("{typo}@1")]]
     {
-        until_true("what was meant is named", async || {
-            let output = run_human_output(cli, words).await.stderr;
-            assert_eq!(output.matches("cluster list").count(), 1, "{output}");
-            output.contains(&format!(" {name}? "))
-        })
-        .await;
+        let output = run_human_output(cli, words).await.stderr;
+        assert_eq!(output.matches("cluster list").count(), 1, "{output}");
     }
     let output = run_human_output(cli, &["backup", "show", &format!("{name}@99")]).await.stderr;
     assert_eq!(output.matches("backup list").count(), 1, "{output}");

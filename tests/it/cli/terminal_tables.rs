@@ -23,8 +23,8 @@ const COMMANDS: &[&str] = &[
     "audit list",
     "audit list -o wide",
     "backup diff harbour@1 harbour@3 --kek DIR/harbour/state/kek.key",
-    "backup history menu --cluster harbour --kek DIR/harbour/state/kek.key",
-    "backup history menu --brief -o wide --cluster harbour --kek DIR/harbour/state/kek.key",
+    "history menu --cluster harbour --kek DIR/harbour/state/kek.key",
+    "history menu --brief -o wide --cluster harbour --kek DIR/harbour/state/kek.key",
     "backup holds",
     "backup list --cluster harbour",
     "backup list harbour -o wide",
@@ -48,15 +48,15 @@ const COMMANDS: &[&str] = &[
     "finding list",
     "neuvector list FIXTURES/neuvector/format/tests/fixtures/example.conf",
     "node list",
-    "operator list",
+    "user list",
     "pending list",
-    "pending show ACT --cluster harbour --points",
+    "pending show ACT --cluster harbour --backups",
     "policy check DIR/short.yaml",
     "policy diff DIR/short.yaml",
-    "policy diff DIR/short.yaml --cluster harbour --points",
+    "policy diff DIR/short.yaml --cluster harbour --backups",
     "policy show",
     "policy show --cluster harbour",
-    "policy show --cluster harbour --points",
+    "policy show --cluster harbour --backups",
     "report --expect DIR/clusters.yaml",
     "source discover --kubeconfig DIR/kubeconfig",
     "status",
@@ -156,7 +156,7 @@ async fn populate(fleet: &BootstrappedFleet) -> (EnrolledAgent, String) {
     let shared = fleet.json(0, &["cluster", "token", "create", "--count", "2"]).await;
     let waiting = EnrolledAgent::in_directory(fleet, "quay");
     let token = shared["token"].as_str().expect("a token");
-    assert_ne!(waiting.enroll(token, &["--name", "quay", "--wait", "1s"]).await.exit, 0);
+    assert_ne!(waiting.enroll(token, &["--name", "quay", "--timeout", "1s"]).await.exit, 0);
     write("clusters.yaml", "clusters: [{name: harbour}, {name: pier}, {name: wharf}]\n");
     let (list, tokens) = (directory.join("clusters.yaml"), directory.join("tokens"));
     fleet.json(0, &["cluster", "enroll", "--file", text(&list), "--out", text(&tokens)]).await;
@@ -191,7 +191,7 @@ async fn terminal_tables_show_the_same_rows_at_every_width() {
     fleet.json(0, &["backup", "hold", "harbour@2", "--until", "90d"]).await;
     // The drill is recorded whether or not it passes.
     let task = cli.json(&["drill", "--cluster", "harbour", "--no-wait"]).await["task"].to_string();
-    let _ = cli.run(&["task", "show", &task, "--wait"]).await;
+    let _ = cli.run(&["task", "show", &task, "--timeout"]).await;
     for &line in COMMANDS {
         let expand = |word: &str| {
             let word = word

@@ -27,7 +27,7 @@ async fn warnings_reach_json_for_objects_lists_and_errors() {
 
     let unknown = cli.run(&["audit", "list", "--cluster", "nosuch"]).await;
     unknown.assert_refused("an unknown cluster", proto_types::Code::ClusterNotFound, &[]);
-    for flag in ["--act", "--actor"] {
+    for flag in ["--action", "--actor"] {
         let listed = cli.run(&["audit", "list", flag, "nosuch"]).await.success();
         assert_eq!(listed.json(), json!([]));
         let report = serde_json::from_str(&listed.stderr).expect("one JSON object");

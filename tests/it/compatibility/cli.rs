@@ -1,11 +1,11 @@
-//! Runs one script of CLI calls with every release and with this build, and checks that exit codes, error
-//! codes, JSON fields and metrics are preserved. The script is `cli.txt`.
+//! Checks that what the manual of the previous release shows keeps working: its commands and flags, and the
+//! exit codes, error codes, JSON fields and metrics of the calls in `cli.txt`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::Command;
 
-use futures::future::{OptionFuture, join, join_all};
+use futures::future::join3;
 use serde_json::{Value, json};
 use tests::cli::{CliOutput, TableTestFailures, clear_inherited_env};
 use tests::fleet::metrics;
@@ -15,20 +15,15 @@ use tests::host::process::Process;
 use tests::host::released;
 use tests::{Cli, until};
 
-/// Results that were changed on purpose: the release, the start of the call, this build's exit code, and
-/// the reason. Each is also listed in `CHANGELOG.md`.
+/// Results that were changed on purpose: the start of the call, this build's exit code, and the reason.
+/// Each is also listed in `CHANGELOG.md`.
 ///
-/// The script reaches neither of these two changes. `user revoke` exits with 6 while the grant remains,
+/// The script reaches neither of two other changes. `user revoke` exits with 6 while the grant remains,
 /// because 0 told scripts that the access had ended. Without a terminal or `--yes`, a command that has
 /// something to confirm exits with 2, because it used to act without consent.
-const CORRECTED: &[(&str, &str, i32, &str)] = &[
-    ("47aa29c", "operator revoke nobody", 5, "a mistyped name revoked nobody and succeeded"),
-    ("47aa29c", "backup verify --from keys/", 2, "a file of another kind is not damaged"),
-    ("47aa29c", "snapshot inspect two.srx", 2, "a file of another kind is not damaged"),
-    ("47aa29c", "restore --cluster harbour --at 2001-01-01 ", 5, "a date is now a valid time"),
-    ("47aa29c", "backup export harbour ", 0, "a cluster name now selects its newest backup"),
-    ("47aa29c", "restore --cluster hollow ", 5, "restoring an empty backup reported success"),
-    ("06320ed", "restore --cluster hollow ", 5, "restoring an empty backup reported success"),
+const CORRECTED: &[(&str, i32, &str)] = &[
+    ("backup verify --from keys/", 6, "the reader cannot tell another file from a damaged export"),
+    ("snapshot inspect two.srx", 6, "the reader cannot tell another file from a damaged snapshot"),
 ];
 
 /// Flags that were removed on purpose: the command, the flag and the reason. Each is also listed in
@@ -44,23 +39,15 @@ struct Step {
     code: Option<String>,
     /// The JSON output, or for a scrape the label names of each metric.
     output: Value,
-    /// Whether this binary lacks the command or one of its flags.
-    is_unknown: bool,
 }
 
 impl Step {
     fn of(call: &str, done: &CliOutput) -> Self {
-        let error = (done.exit != 0).then(|| done.error());
-        let is_unknown = error.as_ref().is_some_and(|(_, message)| {
-            ["unrecognized subcommand", "unexpected argument '-"]
-                .iter()
-                .any(|s| message.contains(s))
-        });
         // Some commands print one JSON document per line.
         let documents = serde_json::Deserializer::from_str(&done.stdout).into_iter::<Value>();
         let output = documents.map_while(Result::ok).last().unwrap_or_default();
-        let code = error.map(|(code, _)| code);
-        Self { call: call.to_owned(), exit: done.exit, code, output, is_unknown }
+        let code = (done.exit != 0).then(|| done.error().0);
+        Self { call: call.to_owned(), exit: done.exit, code, output }
     }
 }
 
@@ -103,7 +90,7 @@ impl ScriptRun<'_> {
         let mut command = Command::new(program);
         clear_inherited_env(&mut command);
         command.current_dir(&self.directory).env("HOME", self.directory.path());
-        command.env("STRONGROOM_OPERATOR_DIR", "c1/operator").args(["--output", "json"]);
+        command.env("STRONGROOM_USER_DIR", "c1/operator").args(["--output", "json"]);
         command.args(arguments.split(' ').map(|argument| self.expand(argument)));
         command
     }
@@ -150,7 +137,7 @@ impl ScriptRun<'_> {
                     text.split(' ').all(|name| found.get(name).is_some()).then_some(found)
                 };
                 let output = until(line, scrape).await;
-                Some(Step { call: line.to_owned(), exit: 0, code: None, output, is_unknown: false })
+                Some(Step { call: line.to_owned(), exit: 0, code: None, output })
             }
             "@until" => {
                 let attempt = async || {
@@ -213,11 +200,8 @@ fn find_lost(path: &str, old: &Value, new: &[&Value], lost: &mut BTreeSet<String
 }
 
 /// Describes how `new` would break a script that was written against `old`.
-fn compare(release: &str, old: &Step, new: &Step) -> Result<(), String> {
-    let is_corrected = CORRECTED.iter().any(|(of, call, exit, _)| {
-        *of == release && old.call.starts_with(call) && *exit == new.exit
-    });
-    if old.is_unknown || is_corrected {
+fn compare(old: &Step, new: &Step) -> Result<(), String> {
+    if CORRECTED.iter().any(|(call, exit, _)| old.call.starts_with(call) && *exit == new.exit) {
         return Ok(());
     }
     if (old.exit, &old.code) != (new.exit, &new.code) {
@@ -234,29 +218,17 @@ fn compare(release: &str, old: &Step, new: &Step) -> Result<(), String> {
 #[tests::second_tier(flavor = "multi_thread")]
 async fn compatibility_exit_codes_json_fields_and_metrics_are_preserved() {
     let test = "compatibility_exit_codes_json_fields_and_metrics_are_preserved";
-    let releases = released::all(test);
-    if releases.is_empty() {
-        return;
-    }
-    let (new, mixed) = (strongroom(), released::for_mixed_fleets(test));
-    // Each release runs alone. Some also run as the CLI and agent against upgraded coordinators.
-    let old_runs = releases.iter().map(|release| {
-        let old = &release.program;
-        let is_mixed = mixed.iter().any(|other| other.commit == release.commit);
-        let skewed = OptionFuture::from(is_mixed.then(|| run_script(old, &new)));
-        join(run_script(old, old), skewed)
-    });
-    let (upgraded, old_runs) = join(run_script(&new, &new), join_all(old_runs)).await;
+    let Some(old) = released::previous(test) else { return };
+    let new = strongroom();
+    // The release also runs as the CLI and agent against upgraded coordinators.
+    let (baseline, upgraded, skewed) =
+        join3(run_script(old, old), run_script(&new, &new), run_script(old, &new)).await;
 
     let mut problems = TableTestFailures::default();
-    for (release, (baseline, skewed)) in releases.iter().zip(&old_runs) {
-        let skewed = skewed.as_ref().map(|steps| ("new coordinators", steps));
-        for (what, steps) in [("this build", &upgraded)].into_iter().chain(skewed) {
-            for (old, new) in baseline.iter().zip(steps) {
-                let result = compare(&release.commit, old, new);
-                let context = format!("{} -> {what}: `{}`", release.commit, old.call);
-                problems.record(result.map_err(|problem| format!("{context}: {problem}")));
-            }
+    for (what, steps) in [("this build", &upgraded), ("new coordinators", &skewed)] {
+        for (old, new) in baseline.iter().zip(steps) {
+            let result = compare(old, new);
+            problems.record(result.map_err(|problem| format!("{what}: `{}`: {problem}", old.call)));
         }
     }
     problems.assert_none();
@@ -283,7 +255,7 @@ fn released_help(program: &Path, words: &[&str]) -> String {
     String::from_utf8_lossy(&help).into_owned()
 }
 
-/// Tries each word of a release's overview, whose layout differs between releases.
+/// Tries each word of the release's overview.
 fn top_level_commands(program: &Path) -> Vec<String> {
     let help = released_help(program, &[]);
     let words: std::collections::BTreeSet<&str> = help.split([' ', ',', '\n']).collect();
@@ -332,12 +304,13 @@ fn check_spellings(program: &Path, words: &[&str], current: &clap::Command) -> u
 async fn compatibility_every_released_command_and_flag_exists() {
     let mut root = <cli::args::Cli as clap::CommandFactory>::command();
     root.build();
-    for release in released::all("compatibility_every_released_command_and_flag_exists") {
-        let mut checked = 0;
-        for name in top_level_commands(&release.program) {
-            let command = root.find_subcommand(&name).unwrap_or_else(|| panic!("lost {name}"));
-            checked += check_spellings(&release.program, &[&name], command);
-        }
-        assert!(checked > 200, "{}: {checked} flags", release.commit);
+    let test = "compatibility_every_released_command_and_flag_exists";
+    let Some(old) = released::previous(test) else { return };
+    // The manual's command reference is generated from the same help.
+    let mut checked = 0;
+    for name in top_level_commands(old) {
+        let command = root.find_subcommand(&name).unwrap_or_else(|| panic!("lost {name}"));
+        checked += check_spellings(old, &[&name], command);
     }
+    assert!(checked > 200, "{checked} flags");
 }

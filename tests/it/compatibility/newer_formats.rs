@@ -81,7 +81,7 @@ async fn newer_exports_are_distinguished_from_damaged_ones() {
     let fleet = SharedFleet::fleet().await;
     let agent = agent(&fleet).await;
     let (file, backup) = (fleet.scratch("out").join("point.srx"), format!("{}@1", agent.cluster));
-    agent.cli.json(&["backup", "export", "--point", &backup, "--out", text(&file)]).await;
+    agent.cli.json(&["backup", "export", "--backup", &backup, "--out", text(&file)]).await;
     let good = entries(&std::fs::read(&file).expect("an export"));
 
     let mut version = good.clone();

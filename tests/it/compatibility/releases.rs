@@ -68,7 +68,7 @@ async fn upgrade_from(old: &Path) {
     let files = fleet.scratch("files");
     let (snapshot, export) = (files.join("old.snapshot"), files.join("old.tar"));
     old_cli.json(&["snapshot", "save", text(&snapshot), "--include-bundles"]).await;
-    old_cli.json(&["backup", "export", "--point", "harbour@1", "--out", text(&export)]).await;
+    old_cli.json(&["backup", "export", "--backup", "harbour@1", "--out", text(&export)]).await;
 
     let writing = BackgroundWriter::begin(&fleet, 3);
     let leader = fleet.leader().await;
@@ -128,7 +128,7 @@ async fn upgrade_from(old: &Path) {
     new_cli.json(&arguments).await;
     // Select the backup by ID, because a client that has seen newer backups rejects it as the
     // newest.
-    let (backup, to) = (["--point", "harbour@1"], fleet.scratch("from-snapshot"));
+    let (backup, to) = (["--backup", "harbour@1"], fleet.scratch("from-snapshot"));
     assert_same(&first, &restored(&agent, &new_cli, backup, &to).await);
 }
 

@@ -16,7 +16,7 @@ async fn container_init_from_environment_is_idempotent() {
     let founding = |host: &CoordinatorHost, name: &str| {
         let mut command = host.command(&["--log", "json", "--log-level", "info"]);
         command.args(["fleet", "init", "--stop-with-stdin"]);
-        command.env("STRONGROOM_INIT_RECOVERY_KEY", &recovery);
+        command.env("STRONGROOM_INIT_RECOVERY_PUB", &recovery);
         command.env("STRONGROOM_INIT_NAME", name);
         command.env("STRONGROOM_INIT_DIR", host.directory());
         command.env("STRONGROOM_INIT_LISTEN", host.address());

@@ -51,7 +51,7 @@ async fn fleet_init_starts_fleet_and_encrypts_root_key() {
 
     // The first admin is listed like any other user.
     until_true("the first admin is listed", async || {
-        let listed = fleet.json(0, &["operator", "list"]).await;
+        let listed = fleet.json(0, &["user", "list"]).await;
         let admin = &listed[0];
         [&admin["name"], &admin["role"], &admin["state"]] == ["admin", "admin", "enrolled"]
     })
@@ -105,8 +105,8 @@ async fn fleet_init_bad_input_is_refused_and_leaves_nothing() {
     std::fs::create_dir(&there).expect("made");
     std::fs::write(directory.path().join("there/file"), "somebody's").expect("made");
     for (what, change, code, parts) in [
-        ("the secret key", ["--recovery-key", &secret], Code::WrongKey, &["public"][..]),
-        ("no key", ["--recovery-key", &at("nothing")], Code::KeyMissing, &["nothing"]),
+        ("the secret key", ["--recovery-pub", &secret], Code::WrongKey, &["public"][..]),
+        ("no key", ["--recovery-pub", &at("nothing")], Code::KeyMissing, &["nothing"]),
         ("a bad name", ["--name", "No!"], Code::InvalidArgument, &["--name"]),
         ("no address", ["--listen", "nowhere"], Code::InvalidArgument, &["HOST:PORT"]),
         ("everywhere", ["--listen", "0.0.0.0:7401"], Code::InvalidArgument, &["--advertise"]),
@@ -115,7 +115,7 @@ async fn fleet_init_bad_input_is_refused_and_leaves_nothing() {
     ] {
         let mut arguments = vec!["fleet", "init"];
         let usual = [
-            ["--recovery-key", &public],
+            ["--recovery-pub", &public],
             ["--name", "home"],
             ["--listen", "10.0.0.1:7401"],
             ["--dir", &at("new")],

@@ -125,7 +125,7 @@ async fn hosts_three_survive_leader_partition() {
     let to = fleet.directory().join("restored");
     let key = agent.host.directory().join("kek.key");
     let arguments = ["restore", "--cluster", "harbour", "--to"];
-    let mut command = fleet.hosts[leader].command(&["--operator-dir"]);
+    let mut command = fleet.hosts[leader].command(&["--user-dir"]);
     command.arg(fleet.user_dir()).args(arguments).arg(&to).arg("--kek").arg(key);
     let _ = Cli::finish(command).await.success();
     assert_eq!(std::fs::read_to_string(to.join("a")).expect("restored"), "after");
@@ -171,9 +171,9 @@ async fn invariant_s1_partitioned_leader_cannot_finish_snapshot() {
         directory
     };
     let out = fleet.directory().join("cut.snapshot");
-    let mut saver = agent.host.command(&["--operator-dir"]);
+    let mut saver = agent.host.command(&["--user-dir"]);
     saver.arg(user_at("saver", &[cut, others[0], others[1]]));
-    saver.args(["snapshot", "save", "--include-bundles", "--limit", "2000000"]).arg(&out);
+    saver.args(["snapshot", "save", "--include-bundles", "--limit-rate", "2000000"]).arg(&out);
     let saving = tokio::spawn(Cli::finish(saver));
     wait_for_partial_snapshot(&out).await;
     let both_ways = others.iter().flat_map(|other| [(cut, *other), (*other, cut)]);
@@ -181,7 +181,7 @@ async fn invariant_s1_partitioned_leader_cannot_finish_snapshot() {
     let user_dir = user_at("writer", &others);
     let key = hex::encode([7; 32]);
     until_true("the others have a leader, and write", async || {
-        let mut writer = agent.host.command(&["--operator-dir"]);
+        let mut writer = agent.host.command(&["--user-dir"]);
         writer.arg(&user_dir).args(["cluster", "register", "quay", "--signing-key", &key]);
         Cli::finish(writer).await.exit == 0
     })

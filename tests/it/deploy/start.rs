@@ -142,7 +142,7 @@ async fn bad_input_agent_config_and_key_errors_are_actionable() {
 
     // Errors in the operator directory.
     let empty = fleet.scratch("empty").display().to_string();
-    let done = Cli::without_user().run(&["--operator-dir", &empty, "status"]).await;
+    let done = Cli::without_user().run(&["--user-dir", &empty, "status"]).await;
     done.assert_refused("no operator.toml", Code::InvalidConfig, &["operator.toml", "--user-dir"]);
     let admin = fleet.user(Role::Admin);
     let odd = fleet.scratch("odd");

@@ -44,7 +44,7 @@ async fn history_round_trips_do_not_grow_with_backups() {
             std::fs::write(source.join("menu"), "o".repeat(number)).expect("written");
             let _ = agent.backup().await;
         }
-        let history = [&["backup", "history", "menu"][..], &which[..]].concat();
+        let history = [&["history", "menu"][..], &which[..]].concat();
         let (history, history_trips) = round_trips("history", agent.cli.json(&history)).await;
         assert_eq!(history["items"][0]["states"].as_array().expect("a list").len(), backups);
 

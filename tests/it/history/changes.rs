@@ -67,7 +67,7 @@ async fn changes_show_file_diffs_and_hide_keys() {
         .expect("set");
     let private = agent.backup().await;
 
-    let history = ["backup", "history", "menu", "--cluster", &agent.cluster];
+    let history = ["history", "menu", "--cluster", &agent.cluster];
     let states = &run_json_output(&[&agent], &history).await["items"][0]["states"];
     assert!(states[0]["lines"][0].as_str().is_some_and(|line| line.ends_with("-> 0600")));
     assert_eq!(states[2]["lines"], json!(["@@ line 1", "  today", "- soup", "+ stew"]));
@@ -80,11 +80,8 @@ async fn changes_show_file_diffs_and_hide_keys() {
     let brief = run_human_output(&[&agent], &[&history[..], &["--brief"]].concat()).await.success();
     assert!(!brief.stdout.contains("soup"));
     // Each version has its own key bundle.
-    let keys = run_human_output(
-        &[&agent],
-        &["backup", "history", "safe.key", "--cluster", &agent.cluster],
-    )
-    .await;
+    let keys =
+        run_human_output(&[&agent], &["history", "safe.key", "--cluster", &agent.cluster]).await;
     assert_eq!(keys.stdout.matches("secret content differs (hidden)").count(), 2);
 
     let diff = ["backup", "diff", &backups[0], &backups[1]];
@@ -105,10 +102,10 @@ async fn changes_show_file_diffs_and_hide_keys() {
     nowhere.assert_refused("no such namespace", Code::NothingMatches, &["-n shop"]);
 
     // A set of exports can have gaps, like a fleet that has pruned backups.
-    let mut from = vec!["backup".to_owned(), "history".into(), "menu".into()];
+    let mut from = vec!["history".to_owned(), "menu".into()];
     for name in [&backups[1], &backup(&agent, private)] {
         let file = fleet.scratch("files").join(name);
-        let _ = agent.cli.json(&["backup", "export", "--point", name, "--out", text(&file)]).await;
+        let _ = agent.cli.json(&["backup", "export", "--backup", name, "--out", text(&file)]).await;
         from.extend(["--from".to_owned(), text(&file).to_owned()]);
     }
     let from: Vec<&str> = from.iter().map(String::as_str).collect();
@@ -189,7 +186,7 @@ async fn changes_group_clusters_and_report_unreadable_ones() {
         (each(&answer["clusters"], "cluster"), &answer["left_out"]),
         (json!(["dock", "quay"]), &json!(1))
     );
-    let all = run_json_output(&[quay, dock], &[&ask[..], &["--all"]].concat()).await;
+    let all = run_json_output(&[quay, dock], &[&ask[..], &["--include-routine"]].concat()).await;
     assert_eq!(each(&all["groups"][0]["changes"], "path"), json!(["till", "till/prices"]));
     let early = run_json_output(&[quay, dock], &[&ask[..], &["--until", &times[1]]].concat()).await;
     assert_eq!(each(&early["groups"], "within"), json!(["web"]));
@@ -220,8 +217,8 @@ async fn changes_group_clusters_and_report_unreadable_ones() {
     for (arguments, code, expected) in [
         (&["--cluster", "quay"][..], Code::WrongKey, "quay"),
         (&["--cluster", "dock,mole"], Code::ClusterNotFound, "mole"),
-        (&["-l", "env=prd"], Code::NothingMatches, "env=prd"),
-        (&["--selector", "env in prod"], Code::InvalidArgument, "env in prod"),
+        (&["--cluster-selector", "env=prd"], Code::NothingMatches, "env=prd"),
+        (&["--cluster-selector", "env in prod"], Code::InvalidArgument, "env in prod"),
         (&["--cluster", "dock", "--source", "vault"], Code::NothingMatches, "--source vault"),
         (&["--since", "1h ago", "--until", "2h ago"], Code::InvalidArgument, "before --since"),
     ] {
@@ -305,7 +302,7 @@ async fn changes_in_many_backups_are_reported_once() {
     assert_eq!(number(timed(&[&changes[..], &["1d ago"]].concat()).await), backups - 1);
     let since = tests::agent::text(&recent, "committed");
     assert_eq!(number(timed(&[&changes[..], &[&since]].concat()).await), 20);
-    let history = timed(&["backup", "history", &name(0), "--cluster", &agent.cluster]).await;
+    let history = timed(&["history", &name(0), "--cluster", &agent.cluster]).await;
     assert_eq!(history["items"][0]["states"].as_array().map(Vec::len), Some(backups.div_ceil(10)));
     let diff = timed(&["backup", "diff", &backup(&agent, 1), &backup(&agent, last)]).await;
     assert_eq!(diff["changed"][0]["lines"][3], "- round: 0");

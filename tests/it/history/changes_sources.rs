@@ -12,7 +12,7 @@ use crate::vault::backup::{back_up_complete, enroll_agent, start_vault};
 
 /// Returns the versions of one item, newest first.
 async fn states(agent: &Agent, name: &str) -> Value {
-    let history = ["backup", "history", name, "--cluster", &agent.cluster];
+    let history = ["history", name, "--cluster", &agent.cluster];
     run_json_output(&[agent], &history).await["items"][0]["states"].take()
 }
 
@@ -20,10 +20,10 @@ async fn states(agent: &Agent, name: &str) -> Value {
 /// two backups.
 async fn combined_output(agent: &Agent, backups: [u64; 2]) -> String {
     let ([old, new], mut output) = (backups.map(|number| backup(agent, number)), String::new());
-    let history = ["backup", "history", "**", "--cluster", &agent.cluster];
-    let changes = ["changes", "--all", "--cluster", &agent.cluster];
+    let history = ["history", "**", "--cluster", &agent.cluster];
+    let changes = ["changes", "--include-routine", "--cluster", &agent.cluster];
     for verb in [&["backup", "diff", &old, &new][..], &history, &changes] {
-        let arguments = [verb, &["--full"]].concat();
+        let arguments = [verb, &["--no-truncate"]].concat();
         output += &run_human_output(&[agent], &arguments).await.success().stdout;
         output += &run_json_output(&[agent], &arguments).await.to_string();
     }

@@ -164,7 +164,7 @@ async fn kubernetes_past_answers_the_questions_of_a_security_incident() {
     let subject = r#"+ subjects[mallory].name: "mallory""#;
     let contents = [subject, r#"- spec.schedule: "0 * * * *""#, "+ data.token: (hidden)"];
     assert_mentions(run("changes --no-truncate").await, &contents);
-    assert_mentions(run("backup history rolebinding/backdoor").await, &[subject]);
+    assert_mentions(run("history rolebinding/backdoor").await, &[subject]);
     assert_mentions(run("history cronjob/report").await, &["+ spec.schedule", contents[1]]);
     for flags in ["--deleted", "--kind cj", "--name repo"] {
         let filtered = run(&format!("changes {flags}")).await;

@@ -49,7 +49,7 @@ async fn history_finds_deleted_file() {
 
     let kek = agent.kek();
     let kek = kek.to_str().expect("UTF-8");
-    let ask = ["backup", "history", "menu[1].txt", "--cluster", &agent.cluster, "--kek", kek];
+    let ask = ["history", "menu[1].txt", "--cluster", &agent.cluster, "--kek", kek];
     let (given, to) = (backup(gone), out.to_str().expect("UTF-8"));
     let by_id = ["restore", &given, "--include", "menu*", "--to", to, "--kek", kek];
     let how = format!("--backup {}", backup(stew));
@@ -75,12 +75,12 @@ async fn history_finds_deleted_file() {
     assert_eq!((back.as_slice(), out.join("prices").exists()), (&b"soup"[..], false));
 
     // Exports give the same history for the backups that they contain, without a coordinator.
-    let mut from = vec!["backup".to_owned(), "history".into(), "menu[1].txt".into()];
+    let mut from = vec!["history".to_owned(), "menu[1].txt".into()];
     from.extend(["--kek".into(), kek.to_owned()]);
     for number in [soup, gone, stew] {
         let file = fleet.scratch("files").join(format!("{number}.srx"));
         let file = file.to_str().expect("UTF-8").to_owned();
-        let export = ["backup", "export", "--point", &backup(number), "--out", &file];
+        let export = ["backup", "export", "--backup", &backup(number), "--out", &file];
         let _ = agent.cli.json(&export).await;
         from.extend(["--from".into(), file]);
     }

@@ -98,7 +98,7 @@ async fn incident_ransomware_in_the_bucket() {
     let unknown = site.try_run(&list.replace("list", "show harbour@999")).await;
     site.run(&recommended(&unknown.stderr, "backup list")).await;
     let key = "--share $SHARE_1 --share $SHARE_2 --share $SHARE_3";
-    for search in ["find db", "backup history secret/db"] {
+    for search in ["find db", "history secret/db"] {
         let found =
             site.json(&list.replace("backup list", &format!("{search} -n shop {key}"))).await;
         let command = recommended(&found.to_string().replace('"', "`"), "restore");

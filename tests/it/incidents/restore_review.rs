@@ -33,7 +33,7 @@ impl Incident {
     }
 
     fn flags<'a>(&'a self, more: &[&'a str]) -> Vec<&'a str> {
-        [&["--point", self.backup.as_str(), "-n", "shop"][..], more].concat()
+        [&["--backup", self.backup.as_str(), "-n", "shop"][..], more].concat()
     }
 
     async fn preview(&self, form: &str) -> (String, String) {

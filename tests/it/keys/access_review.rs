@@ -69,7 +69,7 @@ async fn snapshot_restore_blocks_grants_until_access_is_reviewed() {
     assert_needs_review(&carol, "access sync --yes").await;
     assert_needs_review(&alice, "access sync").await;
     assert_needs_review(&carol, &alice.grant(&format!("--cluster quay {shares}"))).await;
-    let add_signer = format!("access signer add bob --fingerprint {}", bob.fingerprint);
+    let add_signer = format!("access signer add bob --user-fingerprint {}", bob.fingerprint);
     assert_needs_review(&carol, &add_signer).await;
 
     // The machine that knows the lost entry can still list and revoke, but cannot grant.
@@ -86,7 +86,7 @@ async fn snapshot_restore_blocks_grants_until_access_is_reviewed() {
     let reviewed = carol.json("access list --confirm --yes").await;
     assert_eq!(reviewed["review"]["clusters"], json!(["harbour", "quay"]));
     assert!(reviewed["review"]["users"].is_array(), "{reviewed}");
-    let audit = carol.json("audit list --act clear-finding").await.to_string();
+    let audit = carol.json("audit list --action clear-finding").await.to_string();
     assert!(audit.contains("access-unreviewed"), "{audit}");
     assert_eq!(carol.json("access sync --yes").await["granted"], json!({"bob": ["quay"]}));
     alice.assert_cannot_restore("quay", &["no grant"]).await;

@@ -176,7 +176,7 @@ async fn age_recipients_are_checked_before_writing() {
     let Some(it) = Workstation::new("age_recipients_are_checked_before_writing").await else {
         return;
     };
-    let init = "strongroom key init --out keys --shares 3 --threshold 2 --recipient alice.pub";
+    let init = "strongroom key init --out keys --share-count 3 --threshold 2 --recipient alice.pub";
     for (flags, part) in [
         ("--recipient bob.pub", "2 recipients for 3 shares"),
         ("--recipient={bob,carol}.pub --seed-file seed", "--seed-file"),

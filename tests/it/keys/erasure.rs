@@ -44,7 +44,7 @@ async fn erasure_removes_keys_from_every_node_and_confirms() {
     // Create copies that erasure cannot reach: an export, and a snapshot with bundles.
     let out = fleet.scratch("out");
     let text = |name: &str| out.join(name).to_str().expect("UTF-8").to_owned();
-    gone.cli.json(&["backup", "export", "--point", "harbour@1", "--out", &text("1.srx")]).await;
+    gone.cli.json(&["backup", "export", "--backup", "harbour@1", "--out", &text("1.srx")]).await;
     gone.cli.json(&["snapshot", "save", "--include-bundles", &text("all.srs")]).await;
 
     let viewer = fleet.user(Role::Viewer);

@@ -191,7 +191,7 @@ async fn invariant_k3_clients_detect_tampered_responses() {
         path.ends_with("/GetStatus").then(|| answer.encode_to_vec())
     });
     let trusted = fleet.recovery_files().with_file_name("recovery.pub");
-    let enroll = ["cluster", "enroll", "new", "--recovery-key", path_str(&trusted)];
+    let enroll = ["cluster", "enroll", "new", "--recovery-pub", path_str(&trusted)];
     misled.run(&enroll).await.assert_refused(
         "a recovery key",
         Code::WrongKey,
@@ -311,7 +311,7 @@ async fn invariant_k3_falsely_acknowledged_backup_is_repeated() {
         start_with(&mut agent, &[liar.address(), fleet.address(2), fleet.address(3)]).await;
         let backup = agent.backup().await.to_string();
         let to = fleet.scratch("out").join(round.to_string());
-        let _ = agent.restore(&["--point", &backup], &to).await.success();
+        let _ = agent.restore(&["--backup", &backup], &to).await.success();
         assert!(std::fs::read(to.join("conf")).expect("restored") == content, "{round}");
         let message = dispute(&agent).await.expect("a finding");
         assert!(message.contains(&liar.address()), "{message}");

@@ -66,7 +66,7 @@ impl User {
 
     /// Returns the command that grants access to this user.
     pub(crate) fn grant(&self, flags: &str) -> String {
-        format!("access grant {} --fingerprint {} {flags}", self.name, self.fingerprint)
+        format!("access grant {} --user-fingerprint {} {flags}", self.name, self.fingerprint)
     }
 
     /// Restores a backup without key flags, and returns the content of its `file`.
@@ -164,7 +164,7 @@ async fn enrolled_user_restores_without_key_flags() {
         Code::InvalidArgument,
         &["--user-fingerprint"],
     );
-    let other = admin.run(&format!("{command} --fingerprint {}", admin.fingerprint)).await;
+    let other = admin.run(&format!("{command} --user-fingerprint {}", admin.fingerprint)).await;
     other.assert_refused("another key", Code::WrongKey, &[&alice.fingerprint]);
     let (exit, screen) = admin.answer(command, "y\nn\n").await;
     assert!(exit == Some(2) && screen.contains(&alice.fingerprint), "{screen}");
@@ -183,7 +183,7 @@ async fn enrolled_user_restores_without_key_flags() {
     assert_eq!(alice.restore("harbour").await.unwrap(), "changed");
     for command in [
         "changes --cluster harbour",
-        "backup history file --cluster harbour",
+        "history file --cluster harbour",
         "backup show harbour@1",
         &format!("backup diff harbour@1 harbour@{newest}"),
     ] {
@@ -358,7 +358,7 @@ async fn signers_change_and_survive_a_recovery_key_rotation() {
     );
     let unsigned = bob.run(&alice.grant("--all")).await;
     unsigned.assert_refused("an admin who is no signer", Code::PermissionDenied, &["root"]);
-    root.json(&format!("access signer add bob --fingerprint {}", bob.fingerprint)).await;
+    root.json(&format!("access signer add bob --user-fingerprint {}", bob.fingerprint)).await;
     bob.json("access signer remove root").await;
     let removed = root.run(&alice.grant("--all")).await;
     removed.assert_refused("a removed signer", Code::PermissionDenied, &["bob"]);
@@ -391,7 +391,7 @@ async fn signers_change_and_survive_a_recovery_key_rotation() {
     assert_eq!(carol.restore(&after).await.unwrap(), "after");
 
     // A signer can grant any cluster, so their revocation needs every agent's acknowledgement.
-    root.json(&format!("access signer add bob --fingerprint {}", bob.fingerprint)).await;
+    root.json(&format!("access signer add bob --user-fingerprint {}", bob.fingerprint)).await;
     harbour.kill();
     let revoked = root.run("access revoke bob --timeout 1s").await;
     revoked.assert_refused("an offline agent", Code::Partial, &["harbour"]);

@@ -42,7 +42,7 @@ async fn assert_restores_with_kek(agent: &Agent, fleet: &Fleet, sequence: u64, e
     drop(
         agent
             .cli
-            .run(&["restore", "--point", &backup, "--to", path_str(&to), "--kek", path_str(&kek)])
+            .run(&["restore", "--backup", &backup, "--to", path_str(&to), "--kek", path_str(&kek)])
             .await
             .success(),
     );
@@ -144,7 +144,7 @@ async fn kek_changes_keep_backups_readable_and_raise_findings() {
             .cli
             .run(&[
                 "restore",
-                "--point",
+                "--backup",
                 "harbour@1",
                 "--to",
                 path_str(&to),
@@ -267,7 +267,7 @@ async fn signing_key_lost_is_recovered_or_needs_approval() {
     // The CLI has not pinned the new signing key, so it rejects the backup too.
     let (name, kek) = (format!("harbour@{backup}"), agent.kek());
     let to = fleet.scratch("unapproved");
-    let restore = ["restore", "--point", &name, "--to", path_str(&to), "--kek", path_str(&kek)];
+    let restore = ["restore", "--backup", &name, "--to", path_str(&to), "--kek", path_str(&kek)];
     agent.cli.run(&restore).await.assert_refused(
         "a new signer",
         Code::BadSignature,
@@ -295,7 +295,7 @@ async fn signing_key_lost_is_recovered_or_needs_approval() {
     for (option, key) in [("--recovery-key", &key), ("--kek", &lost_kek)] {
         let to = fleet.scratch(&format!("before{option}"));
         let restore =
-            ["restore", "--point", "harbour@2", "--to", path_str(&to), option, path_str(key)];
+            ["restore", "--backup", "harbour@2", "--to", path_str(&to), option, path_str(key)];
         let trust = agent.cli.json(&restore).await["trust"].clone();
         assert!(trust["origin"] == "unproven" && trust["signer_replaced"] == true, "{trust}");
     }
@@ -310,7 +310,7 @@ fn shares_in(directory: &Path) -> Vec<String> {
 }
 
 async fn restore_with(agent: &Agent, key: &[String], backup: &str, to: &Path) -> CliOutput {
-    let mut arguments = vec!["restore", "--point", backup, "--to", path_str(to)];
+    let mut arguments = vec!["restore", "--backup", backup, "--to", path_str(to)];
     for share in key {
         arguments.extend(["--share", share]);
     }

@@ -139,7 +139,7 @@ async fn invariant_k1_coordinators_hold_no_secrets() {
     let _ = fleet.json(0, &attest).await;
 
     // Add a user, a refusal, a restore, a hold and exports.
-    let ann = enroll_user(&fleet, "ann", "viewer", &["--recovery-key", text(&recovery)]).await;
+    let ann = enroll_user(&fleet, "ann", "viewer", &["--recovery-pub", text(&recovery)]).await;
     needles.push(pem_needle(&ann.join("operator.key")));
     needles.push(pem_needle(&agent.tls().key));
     let refused = crate::access::enroll::operate(&ann, &["cluster", "revoke", "harbour"]).await;

@@ -216,7 +216,7 @@ async fn operations_recovery_key_runbook_works() {
     let agent = Agent::enroll(&fleet, "harbour", &source, &[]).await;
     assert_eq!(agent.backup().await, 1);
     let export = fleet.scratch("export").join("harbour-1.srx");
-    agent.cli.json(&["backup", "export", "--point", "harbour@1", "--out", text(&export)]).await;
+    agent.cli.json(&["backup", "export", "--backup", "harbour@1", "--out", text(&export)]).await;
 
     let mut page = Runbook::open(&fleet, "recovery-key.md", &[]);
     let new = fleet.scratch("new").join("keys");

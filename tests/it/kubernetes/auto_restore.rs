@@ -146,7 +146,7 @@ async fn invariant_e1_a_controller_is_restored_once() {
     assert!(held.any(|held| held["point"] == *backup), "{backup} is not held");
     let kek = agent.kek();
     let to = fleet.scratch("before");
-    let backup = ["--point", safety.as_str()];
+    let backup = ["--backup", safety.as_str()];
     let _ = agent.restore(&backup, &to).await.success();
     let before = std::fs::read_to_string(to.join("core/Secret/nv/store")).expect("it was there");
     assert!(before.contains("bmV3") && kek.exists(), "{before}");

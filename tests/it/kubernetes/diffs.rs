@@ -26,7 +26,7 @@ async fn kubernetes_large_values_are_collapsed_in_every_diff() {
     let (kek, kubeconfig) = (agent.kek(), server.kubeconfig("admin"));
     let kek = kek.to_str().unwrap();
     let printed = async |command| Cli::finish(command).await.success().stdout;
-    let preview = arguments_by(&agent, &kubeconfig, &["-n", "default", "--diff", "--point", &old]);
+    let preview = arguments_by(&agent, &kubeconfig, &["-n", "default", "--diff", "--backup", &old]);
     let ui = UiSession::start(&agent.cli, agent.directory(), &["--kek", kek]).await;
     let item = "kubernetes/core/ConfigMap/default/big";
     let history = format!("/clusters/{cluster}/history?item={item}");

@@ -639,7 +639,7 @@ async fn kubernetes_throttled_restore_slows_down_and_finishes() {
     server.request("DELETE", &maps, None).await.unwrap();
     let busy = KubeProxyFault::Refuse(429, "too many requests".into());
     proxy.add_after(8, &["POST", "/configmaps"], 60, busy);
-    restore_by(&agent, &proxy.kubeconfig(), &["--point", &backup, "-n", "shop"]).await.success();
+    restore_by(&agent, &proxy.kubeconfig(), &["--backup", &backup, "-n", "shop"]).await.success();
     let restored = server.request("GET", &maps, None).await.unwrap();
     assert_eq!(restored["items"].as_array().map(Vec::len), Some(8));
 }

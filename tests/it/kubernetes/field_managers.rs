@@ -115,7 +115,7 @@ async fn kubernetes_changes_name_only_managers_that_made_them() {
     );
     let changes = run_human_output(&[&agent], &["changes", &agent.cluster]).await.success().stdout;
     assert!(changes.contains("~ core/ConfigMap/default/mixed  by alice, <unknown>\n"), "{changes}");
-    let history = ["backup", "history", "cm/edited", "--cluster", &agent.cluster];
+    let history = ["history", "cm/edited", "--cluster", &agent.cluster];
     let table = run_human_output(&[&agent], &history).await.success().stdout;
     assert!(table.contains("changed by alice"), "{table}");
     let states = &run_json_output(&[&agent], &history).await["items"][0]["states"];

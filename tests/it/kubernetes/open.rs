@@ -288,7 +288,7 @@ async fn kubernetes_open_answers_like_the_api_server() {
 
     // Without a command, the shell reads the script from standard input.
     let export = agent.directory().join("export");
-    agent.cli.json(&["backup", "export", "--point", &backup, "--out", text(&export)]).await;
+    agent.cli.json(&["backup", "export", "--backup", &backup, "--out", text(&export)]).await;
     shell.write("script", "kubectl get secret/db -n shop -o jsonpath={.data.password}");
     let mut from_file = test.command(&Cli::without_user(), "--from export --include-secrets", "");
     from_file.stdin(std::fs::File::open(agent.directory().join("script")).unwrap());

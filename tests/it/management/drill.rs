@@ -68,7 +68,7 @@ async fn drill_is_recorded_and_detects_damage_despite_cache() {
 
     let text = Cli::finish(cli.table_command(&["drill", "--cluster", "harbour"])).await.success();
     assert!(text.stdout.contains("harbour@1 passed: depth validate, 2 items, "), "{text:?}");
-    let events = cli.json(&["audit", "list", "--act", "record-drill"]).await;
+    let events = cli.json(&["audit", "list", "--action", "record-drill"]).await;
     assert_eq!(events.as_array().unwrap().len(), 2, "{events}");
 
     // Every copy of the data is damaged. The agent's source and cache are intact.

@@ -92,7 +92,7 @@ async fn task_backs_up_selected_clusters_once_and_names_failures() {
     for (action, count) in
         [("create-task", 6), ("cancel-task", 1), ("expire-task", 1), ("fail-task", 1)]
     {
-        let events = cli.json(&["audit", "list", "--act", action]).await;
+        let events = cli.json(&["audit", "list", "--action", action]).await;
         assert_eq!(events.as_array().unwrap().len(), count, "{action}: {events}");
     }
     let viewer = fleet.user(Role::Viewer);

@@ -209,7 +209,7 @@ async fn neuvector_backups_complete_with_reader_key_and_export_retries() {
     );
     let history = run_with_kek(
         &agent,
-        &["backup", "history", "object/config/registry/quay-hub", "--cluster", &agent.cluster],
+        &["history", "object/config/registry/quay-hub", "--cluster", &agent.cluster],
     )
     .await;
     assert!(history.success().stdout.contains("--to-neuvector"));
@@ -302,7 +302,7 @@ async fn neuvector_secret_or_admin_key_errors_raise_findings() {
     assert_eq!(neuvector.keys().await, rotated);
     neuvector.put_keys(&rotated).await;
     expect_backup("proved", &["secret-replaced"]).await;
-    let history = ["backup", "history", "store-secret.json", "--cluster", &agent.cluster];
+    let history = ["history", "store-secret.json", "--cluster", &agent.cluster];
     assert!(run_with_kek(&agent, &history).await.success().stdout.contains("strongroom restore"));
 
     let twice = neuvector.controller().await.encrypt(&field);

@@ -79,7 +79,7 @@ async fn neuvector_restores_custom_resources_and_fails_on_weaker_modes() {
     change(&neuvector, "system", mode).await;
     back_up_complete(&agent).await;
     for (name, expected) in [("rules/110001", "tcp/8443"), ("system", "Protect")] {
-        let history = ["backup", "history", name, "--cluster", &agent.cluster];
+        let history = ["history", name, "--cluster", &agent.cluster];
         let history = run_with_kek(&agent, &history).await.success().stdout;
         assert!(history.contains(expected), "{history}");
     }

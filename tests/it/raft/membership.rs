@@ -164,7 +164,7 @@ async fn invariant_b1_promotion_waits_for_bundles_on_new_quorum() {
     // Kill the new node before it can fetch any bundles.
     fleet.node_mut(id).kill();
     let cli = fleet.admin_cli();
-    let refused = cli.run(&["node", "promote", "4", "--wait", "3"]).await;
+    let refused = cli.run(&["node", "promote", "4", "--timeout", "3"]).await;
     refused.assert_refused("a promotion that waits", Code::DeadlineExceeded, &["node list"]);
     let status = fleet.status(1).await;
     let change = status.change.expect("it goes on");
@@ -173,7 +173,7 @@ async fn invariant_b1_promotion_waits_for_bundles_on_new_quorum() {
     assert_eq!(ids(&status.nodes, |node| node.voter), [1, 2, 3]);
     // Only one change can run at a time. This one can be abandoned, or completes when its node
     // returns.
-    let refused = cli.run(&["node", "remove", "3", "--wait", "0"]).await;
+    let refused = cli.run(&["node", "remove", "3", "--timeout", "0"]).await;
     refused.assert_refused("a second change", Code::Conflict, &["strongroom node list"]);
     fleet.node_mut(id).start();
     until_true("node 4 votes", async || {
@@ -193,7 +193,7 @@ async fn membership_new_node_votes_only_after_catching_up() {
     let cli = fleet.admin_cli();
     let waiting = cli.clone();
     let promotion =
-        tokio::spawn(async move { waiting.run(&["node", "promote", "4", "--wait", "3"]).await });
+        tokio::spawn(async move { waiting.run(&["node", "promote", "4", "--timeout", "3"]).await });
     until_true("it has begun", async || fleet.status(1).await.change.is_some()).await;
     // The CLI keeps waiting for the promotion when quorum is lost.
     for gone in [2, 3] {
@@ -229,7 +229,7 @@ async fn membership_change_without_quorum_waits_until_abandoned() {
     let cli = fleet.admin_cli();
     // Remove the wrong node: only one of the two remaining voters would be up, which is not a
     // quorum.
-    let refused = cli.run(&["node", "remove", &mistaken.to_string(), "--wait", "4"]).await;
+    let refused = cli.run(&["node", "remove", &mistaken.to_string(), "--timeout", "4"]).await;
     refused.assert_refused("the wrong node", Code::DeadlineExceeded, &["abandon-change"]);
     let done = cli.json(&["node", "abandon-change"]).await;
     assert_eq!(done["abandoned"], true);

@@ -129,6 +129,6 @@ async fn invariant_r5_leader_snapshot_does_not_replace_newer_state() {
 
     let (data, out) = (fleet.node(1).data(), fleet.scratch("exported"));
     let [data, to] = [data, &out].map(|path| path.to_str().expect("test paths are UTF-8"));
-    Cli::without_user().json(&["backup", "export", "--offline", data, "--out", to]).await;
+    Cli::without_user().json(&["backup", "export", "--data-dir", data, "--out", to]).await;
     assert!(out.join("harbour-6.srx").is_file());
 }

@@ -109,9 +109,9 @@ async fn operations_all_lost_runbook_works() {
     let first = Tree::read(&source);
     // Re-enroll the first admin, so that the original certificate is revoked in every later
     // snapshot.
-    let again = ["operator", "add", "admin", "--role", "admin", "--again"];
+    let again = ["user", "add", "admin", "--role", "admin", "--again"];
     let token = fleet.json(0, &again).await["token"].as_str().expect("a token").to_owned();
-    let _ = fleet.run_as_admin(0, &["operator", "enroll", &token]).await.success();
+    let _ = fleet.run_as_admin(0, &["user", "enroll", &token]).await.success();
     let snapshot = fleet.directory().join("fleet.snapshot");
     fleet.json(0, &["snapshot", "save", text(&snapshot), "--include-bundles"]).await;
     fleet.hosts[0].kill();
@@ -177,10 +177,10 @@ async fn operations_all_lost_runbook_works() {
     let first_new = agent.backup().await;
     let out = fleet.directory().join("restored");
     let arguments = [
-        "--operator-dir",
+        "--user-dir",
         text(&user_dir),
         "restore",
-        "--point",
+        "--backup",
         "harbour@1",
         "--to",
         text(&out),
@@ -200,6 +200,6 @@ async fn operations_all_lost_runbook_works() {
     let contents = std::fs::read_to_string(&file).expect("read");
     std::fs::write(&file, contents.replace(&addresses[0], fleet.hosts[0].address()))
         .expect("written");
-    let status = ["--operator-dir", text(&user_dir), "status"];
+    let status = ["--user-dir", text(&user_dir), "status"];
     assert_eq!(Cli::without_user().run(&status).await.success().json()["generation"], 1);
 }

@@ -197,7 +197,7 @@ async fn snapshot_restore_recovers_fleet_and_agents_resume() {
         let out = before.fleet.scratch("out").join(at);
         let backup = format!("harbour@{at}");
         let arguments =
-            ["restore", "--point", &backup, "--to", text(&out), "--recovery-key", text(&key)];
+            ["restore", "--backup", &backup, "--to", text(&out), "--recovery-key", text(&key)];
         before.agent.cli.run(&arguments).await.success().json();
         assert_same(tree, &Tree::read(&out));
     }
@@ -231,7 +231,7 @@ async fn snapshot_restore_survives_leader_loss() {
     before.fleet.start_node(leader).await;
     let out = before.fleet.scratch("out").join("restored");
     let arguments =
-        ["restore", "--point", "harbour@1", "--to", text(&out), "--recovery-key", text(&key)];
+        ["restore", "--backup", "harbour@1", "--to", text(&out), "--recovery-key", text(&key)];
     before.agent.cli.run(&arguments).await.success().json();
     assert_same(&before.first, &Tree::read(&out));
     assert_eq!(before.agent.backup().await, 1_000_001);

@@ -49,7 +49,7 @@ async fn assert_recovers(fleet: &mut Fleet, snapshot: &Path, key: &Path, expecte
     let (cli, key, to) = (fleet.admin_cli(), ["--recovery-key", text(key)], fleet.scratch("out"));
     let restore = ["snapshot", "restore", text(snapshot), "--bundles-from", text(&disk)];
     cli.json(&[&restore[..], &key].concat()).await;
-    cli.json(&[&["restore", "--point", "harbour@1", "--to", text(&to)][..], &key].concat()).await;
+    cli.json(&[&["restore", "--backup", "harbour@1", "--to", text(&to)][..], &key].concat()).await;
     assert_same(expected, &Tree::read(&to));
 }
 

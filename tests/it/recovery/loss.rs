@@ -149,7 +149,7 @@ async fn operations_fleet_is_restored_from_the_bucket_alone() {
     assert!(status["home"] == "bucket" && status["in_bucket"] == status["bundles"], "{status}");
 
     let out = fleet.directory().join("restored");
-    let arguments = ["--operator-dir", text(&user_dir), "restore", "--cluster", "harbour"];
+    let arguments = ["--user-dir", text(&user_dir), "restore", "--cluster", "harbour"];
     let key = fleet.directory().join("keys/recovery.key");
     let to = ["--to", text(&out), "--recovery-key", text(&key)];
     Cli::without_user().run(&[&arguments[..], &to].concat()).await.success().json();
@@ -223,7 +223,7 @@ async fn operations_both_histories_are_recovered_after_a_total_rollback() {
     let key = root.join("keys/recovery.key");
     for (number, tree) in [1, 4, 5, 6].into_iter().zip(&trees) {
         let (id, out) = (format!("harbour@{number}"), root.join(format!("restored-{number}")));
-        cli.json(&["restore", "--point", &id, "--to", text(&out), "--recovery-key", text(&key)])
+        cli.json(&["restore", "--backup", &id, "--to", text(&out), "--recovery-key", text(&key)])
             .await;
         assert_same(tree, &Tree::read(&out));
     }
@@ -369,7 +369,7 @@ async fn operations_export_and_shares_suffice_for_recovery() {
     agent.backup().await;
     let expected = Tree::read(&source);
     let export = fleet.directory().join("harbour-1.srx");
-    fleet.json(0, &["backup", "export", "--point", "harbour@1", "--out", text(&export)]).await;
+    fleet.json(0, &["backup", "export", "--backup", "harbour@1", "--out", text(&export)]).await;
     let lost = agent.0.directory.clone();
     drop(agent);
     fleet.hosts[0].kill();
@@ -424,7 +424,7 @@ async fn operations_shares_recover_lost_admin_access() {
     // A coordinator's files with the shares of another recovery key are rejected.
     let keys = fleet.directory().join("other-keys");
     let _ = Cli::without_user().run(&["key", "init", "--out", text(&keys)]).await.success();
-    let mut arguments = vec!["operator", "recover", "--config", text(&config), "--dir", text(&new)];
+    let mut arguments = vec!["user", "recover", "--config", text(&config), "--dir", text(&new)];
     let others = [1, 2, 3].map(|number| keys.join(format!("share-{number}-of-5.txt")));
     arguments.extend(others.iter().flat_map(|share| ["--share", text(share)]));
     let refused = Cli::without_user().run(&arguments).await;
@@ -438,7 +438,7 @@ async fn operations_shares_recover_lost_admin_access() {
     std::fs::write(&other, changed).expect("written");
     let [a, b, c] = [&one, &two, &three].map(|share| text(share));
     let right = ["--share", a, "--share", b, "--share", c, "--dir", text(&new)];
-    let as_viewer = [&["operator", "recover", "--config", text(&other)], &right[..]].concat();
+    let as_viewer = [&["user", "recover", "--config", text(&other)], &right[..]].concat();
     let refused = Cli::without_user().run(&as_viewer).await;
     refused.assert_refused(
         "no coordinator",
@@ -464,10 +464,10 @@ async fn operations_shares_recover_lost_admin_access() {
     page.finish();
 
     let by = |directory: &Path, more: &[&str]| {
-        let arguments = [&["--operator-dir", text(directory)], more].concat();
+        let arguments = [&["--user-dir", text(directory)], more].concat();
         Cli::finish(Cli::without_user().command(&arguments))
     };
-    let audit = by(&new, &["audit", "list", "--act", "recover-admin"]).await.success().json();
+    let audit = by(&new, &["audit", "list", "--action", "recover-admin"]).await.success().json();
     assert_eq!(
         (&audit[0]["actor"]["kind"], &audit[0]["subject"]["text"]),
         (&"console".into(), &"admin".into())

@@ -25,7 +25,7 @@ pub(super) fn make_source(source: &Path) {
 /// Runs `backup export --data-dir` on a data directory and returns the result, which may be an
 /// error.
 async fn export(data: &Path, more: &[&str]) -> tests::cli::CliOutput {
-    let mut arguments = vec!["backup", "export", "--offline", text(data)];
+    let mut arguments = vec!["backup", "export", "--data-dir", text(data)];
     arguments.extend(more);
     Cli::without_user().run(&arguments).await
 }
@@ -151,10 +151,10 @@ async fn invariant_a1_offline_export_reports_missing_bundles() {
 
     // An explicitly requested backup is never replaced with another.
     let file = fleet.scratch("one").join("third.srx");
-    let refused = export(node.data(), &["--point", "harbour@3", "--out", text(&file)]).await;
+    let refused = export(node.data(), &["--backup", "harbour@3", "--out", text(&file)]).await;
     refused.assert_refused("an incomplete point", Code::BundleNotFound, &["harbour@3"]);
     assert!(!file.exists());
-    let refused = export(node.data(), &["--point", "harbour@9", "--out", text(&file)]).await;
+    let refused = export(node.data(), &["--backup", "harbour@9", "--out", text(&file)]).await;
     refused.assert_refused("an unknown point", Code::PointNotFound, &["9"]);
     let refused = export(node.data(), &["nowhere", "--out", text(&file)]).await;
     refused.assert_refused("an unknown cluster", Code::ClusterNotFound, &["harbour, quay"]);

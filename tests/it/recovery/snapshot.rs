@@ -133,7 +133,7 @@ async fn save_while(
         &shown,
         "--output=wide",
         "--include-bundles",
-        "--limit",
+        "--limit-rate",
         &(10 << 20).to_string(),
     ]);
     let saving = tokio::spawn(Cli::finish(command));

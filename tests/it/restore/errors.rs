@@ -120,7 +120,7 @@ async fn wrong_keys(fleet: &Fleet, cli: &Cli, way: &str, from: &[&str; 2], kek: 
 async fn no_such_backup(cli: &Cli, kek: &Path, out: &Path) {
     let rows: [(&str, &[&str], Code, &str); 5] = [
         ("an unknown cluster", &["--cluster", "nowhere"], Code::ClusterNotFound, "nowhere"),
-        ("an unknown point", &["--point", "harbour@77"], Code::PointNotFound, "77"),
+        ("an unknown point", &["--backup", "harbour@77"], Code::PointNotFound, "77"),
         (
             "before the first point",
             &["--cluster", "harbour", "--at", "2001-01-01T12:00:00Z"],

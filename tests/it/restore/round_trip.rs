@@ -84,7 +84,8 @@ async fn dev_once_rejects_an_empty_directory() {
     let path = |name: &str| directory.path().join(name).display().to_string();
     let (source, out, data) = (path("source"), path("out"), path("state"));
     std::fs::create_dir(&source).expect("made");
-    let arguments = ["dev", "--once", "--source", &source, "--restore-to", &out, "--data", &data];
+    let arguments =
+        ["dev", "--once", "--source-dir", &source, "--restore-to", &out, "--data", &data];
     let done = tests::Cli::without_user().run(&arguments).await;
     done.assert_refused("an empty source", proto_types::Code::NothingMatches, &[]);
 }

@@ -91,7 +91,7 @@ pub(crate) async fn first_policy_after(old: &Path) {
         (&json!(true), &json!([[1, 3]]))
     );
     let diff =
-        text_output(&other, &["policy", "diff", file, "--cluster", "harbour", "--points"]).await;
+        text_output(&other, &["policy", "diff", file, "--cluster", "harbour", "--backups"]).await;
     assert!(diff.contains("everything -> last: 2, yearly: 1 5 3 1-3"), "{diff}");
     assert!(diff.contains("(backup 5) is newer in the same year"), "{diff}");
 
@@ -165,7 +165,7 @@ async fn retention_a_new_fleet_sole_admin_needs_no_approval() {
     founded.json(0, &["cluster", "register", "harbour", "--signing-key", &key]).await;
     let shown = until("the policy counts and the first admin is known", async || {
         let shown = founded.json(0, &["policy", "show", "--cluster", "harbour"]).await;
-        let users = founded.json(0, &["operator", "list"]).await.to_string();
+        let users = founded.json(0, &["user", "list"]).await.to_string();
         (!shown["in_force"].is_null() && users.contains("admin")).then_some(shown)
     })
     .await;

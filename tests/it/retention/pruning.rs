@@ -94,7 +94,7 @@ pub(crate) async fn change_and_back_up(agent: &Agent, number: u64) -> Tree {
 
 pub(crate) async fn assert_restores(fleet: &Fleet, agent: &Agent, number: u64, expected: &Tree) {
     let to = tempfile::tempdir_in(fleet.directory()).expect("a directory");
-    let _ = agent.restore(&["--point", &number.to_string()], to.path()).await.success();
+    let _ = agent.restore(&["--backup", &number.to_string()], to.path()).await.success();
     assert_same(expected, &Tree::read(to.path()));
 }
 
@@ -129,7 +129,7 @@ async fn invariant_b2_pruning_frees_disks_and_kept_backups_restore() {
     }
     until_left(&cli, "harbour", &[2, 3, 6, 7]).await;
     until_disks_hold_only_needed_bundles(&fleet).await;
-    let shown = cli.json(&["policy", "show", "--cluster", "harbour", "--points"]).await;
+    let shown = cli.json(&["policy", "show", "--cluster", "harbour", "--backups"]).await;
     let reason =
         |at: usize| shown["cluster"]["verdicts"][at]["reasons"][0].as_str().expect("words");
     assert_eq!(
@@ -164,7 +164,7 @@ async fn invariant_b2_pruning_frees_disks_and_kept_backups_restore() {
         assert_restores(&fleet, &agent, number.into(), &trees[usize::from(number) - 1]).await;
     }
     let kek = agent.kek();
-    let history = ["backup", "history", "large", "--cluster", "harbour", "--kek", text(&kek)];
+    let history = ["history", "large", "--cluster", "harbour", "--kek", text(&kek)];
     let narrow = Cli::finish(agent.cli.table_command(&history)).await.success().stdout;
     assert!(narrow.contains("-o wide") && !narrow.contains("strongroom restore"), "{narrow}");
     let history = [&history[..], &["-o", "wide"]].concat();
@@ -175,11 +175,11 @@ async fn invariant_b2_pruning_frees_disks_and_kept_backups_restore() {
     );
     assert_eq!(stdout.matches("strongroom restore --backup").count(), 3, "{stdout}");
     let to = fleet.scratch("never");
-    let gone = agent.restore(&["--point", "3"], &to).await;
+    let gone = agent.restore(&["--backup", "3"], &to).await;
     gone.assert_refused("a point that went", Code::PointNotFound, &["strongroom audit list"]);
     let early = agent.restore(&["--at", "2020-01-01"], &to).await;
     early.assert_refused("a time before all", Code::PointNotFound, &["--backup harbour@2"]);
-    let audit = cli.json(&["audit", "list", "--act", "remove-points"]).await.to_string();
+    let audit = cli.json(&["audit", "list", "--action", "remove-points"]).await.to_string();
     assert!(audit.contains("point: 1") || audit.contains("points: 1"), "{audit}");
     assert_eq!(cli.json(&["finding", "list"]).await.to_string().matches("bundle").count(), 0);
 
@@ -202,7 +202,7 @@ async fn invariant_b2_pruning_frees_disks_and_kept_backups_restore() {
         until("the agent goes on", async || (agent.try_backup().await.exit == 0).then_some(()))
             .await;
     }
-    let shown = cli.json(&["policy", "show", "--cluster", "harbour", "--points"]).await;
+    let shown = cli.json(&["policy", "show", "--cluster", "harbour", "--backups"]).await;
     assert_eq!(shown["cluster"]["points_going"], 0);
     assert_eq!(
         shown["cluster"]["verdicts"][2]["reasons"],

@@ -19,7 +19,7 @@ async fn valid_config_keys(file: &str, directory: &Path, text: &str) -> BTreeSet
     let program = file.strip_suffix(".toml").expect("a config");
     let user_dir = directory.to_str().expect("test paths are UTF-8");
     let arguments = match program {
-        "operator" => ["status", "--operator-dir", user_dir].to_vec(),
+        "operator" => ["status", "--user-dir", user_dir].to_vec(),
         _ => [program, "run", "--config", path].to_vec(),
     };
     let (code, message) = Cli::without_user().run(&arguments).await.error();

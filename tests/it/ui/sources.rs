@@ -81,7 +81,7 @@ async fn helm_records_in_config_maps_are_hidden_like_secrets() {
     for output in [
         agent.cli.run(&["backup", "diff", &first, second, "--kek", text(&kek)]).await,
         agent.restore(&["-n", "default", "--diff"], &out).await,
-        restore_objects(&agent, &server, &["-n", "default", "--diff", "--point", &first]).await,
+        restore_objects(&agent, &server, &["-n", "default", "--diff", "--backup", &first]).await,
     ] {
         let printed = output.success().stdout;
         assert!(printed.contains(name) && !printed.contains("hunter"), "{printed}");

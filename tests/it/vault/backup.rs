@@ -76,7 +76,7 @@ pub(crate) async fn restore(agent: &Agent, backup: u64, arguments: &[&str]) -> C
     std::fs::create_dir_all(&safety).expect("a directory can be made");
     run_with_kek(
         agent,
-        &[&["restore", "--point", &backup, "--safety-dir", text(&safety)], arguments].concat(),
+        &[&["restore", "--backup", &backup, "--safety-dir", text(&safety)], arguments].concat(),
     )
     .await
 }
@@ -202,11 +202,8 @@ async fn vault_backups_of_each_version_are_complete_and_restorable() {
             ["legacy/mail", "secret/shop/db", "vault.snap"],
             "{version}"
         );
-        let history = run_with_kek(
-            &agent,
-            &["backup", "history", "secret/shop/db", "--cluster", &agent.cluster],
-        )
-        .await;
+        let history =
+            run_with_kek(&agent, &["history", "secret/shop/db", "--cluster", &agent.cluster]).await;
         assert!(
             history
                 .success()
@@ -331,7 +328,7 @@ async fn vault_with_auto_unseal_is_complete_and_restorable() {
     let about = item(&show(&agent, backup).await, "")["about"].to_string();
     assert!(about.contains("transit seal") && about.contains("not checked"), "{about}");
     let (id, files) = (format!("{}@{backup}", agent.cluster), agent.directory().join("files"));
-    let restored = run_with_kek(&agent, &["restore", "--point", &id, "--to", text(&files)]).await;
+    let restored = run_with_kek(&agent, &["restore", "--backup", &id, "--to", text(&files)]).await;
     let warnings = restored.success().json()["warnings"].to_string();
     assert!(warnings.contains("keys.json") && warnings.contains("root token"), "{warnings}");
     let stored = std::fs::read(files.join("keys.json")).expect("the backup has keys");

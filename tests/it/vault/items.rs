@@ -79,8 +79,10 @@ async fn vault_policies_roles_and_identities_restore_individually() {
     }
     let later = back_up_complete(&agent).await;
     let [old, new] = [backup, later].map(|number| format!("{}@{number}", agent.cluster));
-    let shown =
-        run_with_kek(&agent, &["backup", "diff", &old, &new, "--full"]).await.success().stdout;
+    let shown = run_with_kek(&agent, &["backup", "diff", &old, &new, "--no-truncate"])
+        .await
+        .success()
+        .stdout;
     assert!(shown.contains("sudo") && shown.contains(&admins), "{shown}");
 
     let [old, new] = [fleet.scratch("old"), fleet.scratch("new")];

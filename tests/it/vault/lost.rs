@@ -272,8 +272,15 @@ async fn vault_state_restore_works_behind_per_request_balancer() {
     .await;
     let _balancer = balance(&port, vault.address(1 - leader), vault.address(leader)).await;
     let (address, safety) = (format!("http://{}", port.address()), fleet.scratch("safety"));
-    let arguments =
-        ["restore", "--point", &backup, "--vault-address", &address, "--safety-dir", text(&safety)];
+    let arguments = [
+        "restore",
+        "--backup",
+        &backup,
+        "--vault-address",
+        &address,
+        "--safety-dir",
+        text(&safety),
+    ];
     vault.tap.calls();
     let report =
         run_with_kek(&agent, &[&arguments[..], &OVERWRITE].concat()).await.success().json();

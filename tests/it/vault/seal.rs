@@ -122,7 +122,7 @@ async fn vault_seal_transit_decrypts_files_backups_and_restores() {
     let (seal, cluster) = (["--seal-config", text(&config)], agent.cluster.to_string());
     for command in [
         format!("backup diff {old} {new}"),
-        format!("backup history sys/policies/acl/shop --cluster {cluster}"),
+        format!("history sys/policies/acl/shop --cluster {cluster}"),
         format!("changes {cluster}"),
     ] {
         let words: Vec<&str> = command.split(' ').collect();

@@ -227,10 +227,9 @@ async fn vault_secrets_keep_versions_and_settings_or_report_loss() {
         vault.call("DELETE", &format!("secret/metadata/{path}"), Value::Null).await;
     }
     vault.put("secret/app/db", json!({"is": "newer"})).await;
-    let history =
-        run_with_kek(&agent, &["backup", "history", "secret/app", "--cluster", &agent.cluster])
-            .await
-            .success();
+    let history = run_with_kek(&agent, &["history", "secret/app", "--cluster", &agent.cluster])
+        .await
+        .success();
     assert!(
         history.stdout.contains("--include secret/app --exclude 'secret/app/*' --to-vault"),
         "{}",

@@ -110,7 +110,7 @@ impl Cli {
         clear_inherited_env(&mut command);
         command.args(["--output", output]);
         if let Some(user_dir) = &self.user_dir {
-            command.arg("--operator-dir").arg(user_dir);
+            command.arg("--user-dir").arg(user_dir);
         }
         command.args(arguments);
         command

@@ -192,7 +192,7 @@ impl BootstrappedFleet {
         let keys = self.directory().join("keys/recovery.pub");
         let mut command = host.command(&["fleet", "init", "--name", "home", "--listen"]);
         command.arg(host.address()).arg("--dir").arg(host.directory());
-        command.arg("--recovery-key").arg(keys).args(more);
+        command.arg("--recovery-pub").arg(keys).args(more);
         Cli::finish(command).await
     }
 
@@ -214,7 +214,7 @@ impl BootstrappedFleet {
 
     /// Runs a CLI command on a host as the first user.
     pub async fn run_as_admin(&self, host: usize, arguments: &[&str]) -> CliOutput {
-        let mut command = self.hosts[host].command(&["--operator-dir"]);
+        let mut command = self.hosts[host].command(&["--user-dir"]);
         command.arg(self.user_dir()).args(arguments);
         Cli::finish(command).await
     }

@@ -18,7 +18,7 @@ pub async fn run_and_verify(source: &Path) {
     let arguments: [String; 8] = [
         "dev".to_owned(),
         "--once".to_owned(),
-        "--source".to_owned(),
+        "--source-dir".to_owned(),
         text(source),
         "--restore-to".to_owned(),
         text(&out),

@@ -147,10 +147,10 @@ pub struct EnrollArgs {
     pub metrics_listen: Option<SocketAddr>,
     /// Reuse the cluster key (kek.key) and signing key (signing.key) in this directory, written by
     /// `agent init` or `key recover` [default: generate new keys]
-    #[arg(long = "keys-from", alias = "keys", value_name = "DIR")]
+    #[arg(long = "keys-from", value_name = "DIR")]
     pub keys: Option<PathBuf>,
     /// With a multi-cluster token, how long to wait for an admin to run `cluster approve`
-    #[arg(long = "timeout", alias = "wait", value_name = "TIME", default_value = "1d", value_parser = datetime::parse_duration_ms)]
+    #[arg(long = "timeout", value_name = "TIME", default_value = "1d", value_parser = datetime::parse_duration_ms)]
     pub wait: u64,
 }
 

@@ -37,9 +37,6 @@ pub enum BackupCommand {
     Show(inspect::ShowArgs),
     /// Compare two backups from the same cluster or from different clusters
     Diff(diff::DiffArgs),
-    /// The earlier name of `strongroom history`
-    #[command(hide = true)]
-    History(history::HistoryArgs),
     /// Check that backups are intact
     ///
     /// Downloads the backup's encrypted data and checks its checksums and signatures. If you
@@ -95,7 +92,7 @@ pub struct ListArgs {
   strongroom backup export --data-dir /var/lib/strongroom --out exports")]
 pub struct ExportArgs {
     /// The backup ID; the same as the positional argument
-    #[arg(id = "point", long = "backup", alias = "point",
+    #[arg(id = "point", long = "backup",
         value_name = "CLUSTER@NUMBER",
         required_unless_present_any = ["offline", "cluster", "cluster_name"],
         conflicts_with_all = ["cluster", "cluster_name"]
@@ -108,7 +105,7 @@ pub struct ExportArgs {
     #[arg(long, value_name = "PATH")]
     pub out: PathBuf,
     /// Read the data directory of a stopped coordinator, without modifying it
-    #[arg(long = "data-dir", alias = "offline", value_name = "DIR", conflicts_with = "from")]
+    #[arg(long = "data-dir", value_name = "DIR", conflicts_with = "from")]
     pub offline: Option<PathBuf>,
     #[command(flatten)]
     bucket: BucketArgs,
@@ -122,7 +119,6 @@ pub(crate) async fn run(verb: BackupCommand, context: &Context) -> Result<()> {
         BackupCommand::List(arguments) => list(arguments, context).await,
         BackupCommand::Show(arguments) => inspect::show(&arguments, context).await,
         BackupCommand::Diff(arguments) => diff::run(&arguments, context).await,
-        BackupCommand::History(arguments) => history::run(&arguments, context).await,
         BackupCommand::Verify(arguments) => verify::run(&arguments, context).await,
         BackupCommand::Export(arguments) => export(arguments, context).await,
         BackupCommand::Hold(arguments) => hold::hold(&arguments, context).await,

@@ -58,14 +58,13 @@ pub struct EnrollArgs {
     #[arg(long)]
     pub again: bool,
     /// Lifetime of the token, such as 90s, 2h or 7d
-    #[arg(long, alias = "ttl", value_name = "TIME", default_value = "2h", value_parser = datetime::parse_duration_ms)]
+    #[arg(long, value_name = "TIME", default_value = "2h", value_parser = datetime::parse_duration_ms)]
     pub expires: u64,
     /// The fleet's public recovery key. Enrollment fails if the coordinators report a different
     /// public key [default: recovery.pub in --user-dir]
     #[arg(long, value_name = "FILE", conflicts_with = "recovery_key")]
     pub recovery_pub: Option<PathBuf>,
     /// Recovery key, if you saved it as a single file. With --again, it takes the place of the shares
-    // Scripts for earlier releases also pass recovery.pub here.
     #[arg(long, value_name = "FILE")]
     pub recovery_key: Option<PathBuf>,
     /// Print only the token, regardless of --output
@@ -106,7 +105,7 @@ impl OldKeysArgs {
         recovery: Option<LoadedRecoveryKey>,
         context: &Context,
     ) -> Result<Option<BackupKey>> {
-        if !again && (self.kek.is_some() || self.shares.are_given()) {
+        if !again && (self.kek.is_some() || self.shares.are_given() || recovery.is_some()) {
             return Err(Error::usage("a new cluster has no keys to restore")
                 .with_remedy("pass --again, or omit the key"));
         }
@@ -156,15 +155,14 @@ pub struct DecideArgs {
 }
 
 pub(super) async fn enroll(arguments: EnrollArgs, context: &Context) -> Result<()> {
-    let recovery_key = arguments.recovery_key.as_deref().or(arguments.recovery_pub.as_deref());
-    // The file may be the public key, and a pipe could not be read again.
-    let private = recovery_key.filter(|path| arguments.again && path.is_file());
-    let private = private.and_then(|path| LoadedRecoveryKey::from_file(path).ok());
+    let (recovery_key, recovery_pub) =
+        (arguments.recovery_key.as_deref(), arguments.recovery_pub.as_deref());
+    let private = recovery_key.map(LoadedRecoveryKey::from_file).transpose()?;
     let pinned = recovery_key.zip(private.as_ref().map(|key| key.secret().public()));
     let key = arguments.old_keys.read(arguments.again, private, context)?;
     if let Some(file) = &arguments.file {
         let out = arguments.out.as_deref();
-        return enroll_file::enroll(file, out, arguments.expires, recovery_key, context).await;
+        return enroll_file::enroll(file, out, arguments.expires, recovery_pub, context).await;
     }
     let labels = label::from_flags(&arguments.labels, &context.screen)?;
     let cluster = arguments.name.unwrap_or_default();
@@ -178,7 +176,7 @@ pub(super) async fn enroll(arguments: EnrollArgs, context: &Context) -> Result<(
     };
     let maker = match pinned {
         Some(_) => EnrollTokenIssuer::new(context.connect()?, pinned).await?,
-        None => EnrollTokenIssuer::connect(&context.session, recovery_key).await?,
+        None => EnrollTokenIssuer::connect(&context.session, recovery_pub).await?,
     };
     let wanted = EnrollTokenSpec {
         cluster,

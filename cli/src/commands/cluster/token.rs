@@ -51,7 +51,7 @@ pub struct CreateArgs {
     #[arg(long = "label", value_name = "KEY=VALUE")]
     pub labels: Vec<String>,
     /// Lifetime of the token, such as 90s, 2h or 7d; at most 92d
-    #[arg(long, alias = "ttl", value_name = "TIME", default_value = "7d", value_parser = datetime::parse_duration_ms)]
+    #[arg(long, value_name = "TIME", default_value = "7d", value_parser = datetime::parse_duration_ms)]
     pub expires: u64,
     /// Enroll clusters without an admin's approval. A name that is already in use or reserved is
     /// refused
@@ -59,7 +59,7 @@ pub struct CreateArgs {
     pub auto_approve: bool,
     /// The fleet's public recovery key. Enrollment fails if the coordinators report a different
     /// public key [default: recovery.pub in --user-dir]
-    #[arg(long = "recovery-pub", alias = "recovery-key", value_name = "FILE")]
+    #[arg(long = "recovery-pub", value_name = "FILE")]
     pub recovery_key: Option<PathBuf>,
     /// Print only the token, regardless of --output
     #[arg(short, long)]

@@ -47,7 +47,7 @@ pub struct DiffOutputArgs {
     #[arg(long, conflicts_with = "full")]
     pub brief: bool,
     /// Do not truncate long diffs; secret values stay hidden
-    #[arg(long = "no-truncate", alias = "full")]
+    #[arg(long = "no-truncate")]
     pub full: bool,
 }
 

@@ -27,12 +27,7 @@ impl SelectorArgs {
 #[group(skip)]
 pub(crate) struct ClusterSelectorArgs {
     /// Select clusters by label, such as env=prod, env!=lab, 'env in (a,b)' or '!env'
-    #[arg(
-        long = "cluster-selector",
-        alias = "selector",
-        short_alias = 'l',
-        value_name = "SELECTOR"
-    )]
+    #[arg(long = "cluster-selector", value_name = "SELECTOR")]
     selector: Vec<String>,
 }
 

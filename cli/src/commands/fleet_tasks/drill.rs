@@ -36,7 +36,7 @@ pub struct DrillArgs {
     #[command(flatten)]
     task: TaskArgs,
     /// Backup ID, or its number if you name the cluster [default: the newest backup]
-    #[arg(id = "point", long = "backup", alias = "point", value_name = "ID", conflicts_with_all = ["selector", "all"])]
+    #[arg(id = "point", long = "backup", value_name = "ID", conflicts_with_all = ["selector", "all"])]
     backup: Option<String>,
     /// Restore the Kubernetes objects from this machine, instead of asking the agent
     #[arg(long, help_heading = SCRATCH, conflicts_with_all = ["selector", "all", "expire_after", "no_wait"])]

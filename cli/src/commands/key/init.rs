@@ -20,7 +20,7 @@ use crate::context::Context;
 #[derive(Debug, Args)]
 pub struct InitArgs {
     /// Number of shares to create, one per holder
-    #[arg(long = "share-count", alias = "shares", value_name = "N", default_value_t = 5)]
+    #[arg(long = "share-count", value_name = "N", default_value_t = 5)]
     pub shares: u8,
     /// Number of shares needed to reconstruct the key
     #[arg(long, value_name = "T", default_value_t = 3)]

@@ -29,7 +29,7 @@ pub struct RotateArgs {
     #[arg(long, value_name = "DIR", required_unless_present = "finish_for")]
     pub out: Option<PathBuf>,
     /// Number of shares of the new key, one per holder
-    #[arg(long = "share-count", alias = "new-shares", value_name = "N", default_value_t = 5)]
+    #[arg(long = "share-count", value_name = "N", default_value_t = 5)]
     pub new_shares: u8,
     /// Number of shares needed to reconstruct the new key
     #[arg(long, value_name = "T", default_value_t = 3)]

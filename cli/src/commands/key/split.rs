@@ -18,7 +18,7 @@ pub struct SplitArgs {
     #[arg(long, value_name = "FILE")]
     pub recovery_key: PathBuf,
     /// Number of shares to create, one per holder
-    #[arg(long = "share-count", alias = "shares", value_name = "N", default_value_t = 5)]
+    #[arg(long = "share-count", value_name = "N", default_value_t = 5)]
     pub shares: u8,
     /// Number of shares needed to reconstruct the key
     #[arg(long, value_name = "T", default_value_t = 3)]

@@ -83,7 +83,7 @@ pub struct RetentionDetailArgs {
     #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub cluster: Option<String>,
     /// With --cluster, list each backup and why it is kept or pruned
-    #[arg(id = "points", long = "backups", alias = "points", requires = "cluster")]
+    #[arg(id = "points", long = "backups", requires = "cluster")]
     pub backups: bool,
 }
 

@@ -26,13 +26,7 @@ pub struct ShowArgs {
     #[command(flatten)]
     clusters: ClusterArgs,
     /// List each backup of the cluster, and why it is kept or pruned
-    #[arg(
-        id = "points",
-        long = "backups",
-        alias = "points",
-        requires = "one_cluster",
-        conflicts_with = "selector"
-    )]
+    #[arg(id = "points", long = "backups", requires = "one_cluster", conflicts_with = "selector")]
     backups: bool,
     /// Read from any one coordinator, without a quorum; the result may be out of date
     #[arg(long)]

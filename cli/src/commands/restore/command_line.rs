@@ -4,7 +4,7 @@
 use client::restore::CommandLine;
 
 /// The flags that choose a backup. Each takes a value.
-const SELECTORS: [&str; 4] = ["--cluster", "--at", "--point", "--backup"];
+const SELECTORS: [&str; 3] = ["--cluster", "--at", "--backup"];
 /// The flags without a value that can precede a positional argument.
 const SWITCHES: [&str; 11] = [
     "--deleted",

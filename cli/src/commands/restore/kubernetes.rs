@@ -23,7 +23,7 @@ pub(crate) struct KubernetesArgs {
     #[arg(long, short, value_name = "NAME", value_delimiter = ',')]
     pub(super) namespace: Vec<String>,
     /// Select by label: app=web, tier!=db, 'env in (a,b)', key, '!key'
-    #[arg(long, short = 'l', alias = "label", value_name = "SELECTOR")]
+    #[arg(long, short = 'l', value_name = "SELECTOR")]
     pub(super) selector: Vec<String>,
     /// Select these kinds, such as secret,deploy
     #[arg(long, value_name = "KIND", value_delimiter = ',')]

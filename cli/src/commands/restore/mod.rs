@@ -78,7 +78,7 @@ pub struct RestoreArgs {
     #[arg(long, value_name = "TIME", conflicts_with = "point", help_heading = BACKUP)]
     pub at: Option<String>,
     /// Backup ID, or its number if you name the cluster
-    #[arg(id = "point", long = "backup", alias = "point", value_name = "ID", help_heading = BACKUP)]
+    #[arg(id = "point", long = "backup", value_name = "ID", help_heading = BACKUP)]
     pub backup: Option<String>,
     /// Restore the items that were deleted since --since, each in its last version
     #[arg(long, requires = "since", conflicts_with_all = NOT_WITH_DELETED, help_heading = BACKUP)]

@@ -67,7 +67,7 @@ pub struct ListArgs {
     #[arg(long, value_name = "ACTOR")]
     pub actor: Option<String>,
     /// Filter by action, as shown in the ACTION column: `restore`, or `commit-point` for a backup
-    #[arg(id = "act", long = "action", alias = "act", value_name = "ACTION")]
+    #[arg(id = "act", long = "action", value_name = "ACTION")]
     pub action: Option<String>,
     /// The same as the CLUSTER argument
     #[arg(long, value_name = "NAME")]

@@ -61,7 +61,6 @@ async fn filters_printed_by_history_work_in_every_shell() {
     agent.backup().await;
     let kek = agent.kek();
     let history = [
-        "backup",
         "history",
         "*",
         "--output=wide",

@@ -55,7 +55,7 @@ async fn kubernetes_dictionaries_shrink_backups_and_survive_damage() {
 
     // The bundle's first record is a dictionary, which has a second copy.
     let export = directory.join("backup.srx");
-    agent.cli.json(&["backup", "export", "--point", &first, "--out", text(&export)]).await;
+    agent.cli.json(&["backup", "export", "--backup", &first, "--out", text(&export)]).await;
     let mut bytes = std::fs::read(&export).unwrap();
     let lead = bytes.windows(11).position(|it| it == b"strgroom\x05\0\x01").unwrap();
     bytes[lead + 100] ^= 1;

@@ -100,7 +100,7 @@ async fn kubernetes_kinds_resolve_from_stored_discovery() {
         let secret = json!({"metadata": {"generateName": "more-"}});
         server.create("/api/v1/namespaces/default/secrets", &secret).await;
     }
-    let history = ["backup", "history", "ms,cm,typo", "one", "--cluster", &agent.cluster];
+    let history = ["history", "ms,cm,typo", "one", "--cluster", &agent.cluster];
     let history = with_key(&agent, &history).await;
     assert_eq!(paths(&history["items"]), ["core/ConfigMap/dock/one", MOUSE]);
     assert_eq!(warnings(&history).len(), 1, "{history}");
@@ -118,7 +118,7 @@ async fn kubernetes_label_selectors_choose_objects_in_backups() {
     assert_eq!(paths(&shown["contents"]), labeled);
     let diff = with_key(&agent, &["backup", "diff", &first, cluster, "-l", "app=web"]).await;
     assert_eq!(paths(&diff["added"]), labeled);
-    let history = ["backup", "history", "cm,secret", "one", "--cluster", cluster, "-l", "app!=web"];
+    let history = ["history", "cm,secret", "one", "--cluster", cluster, "-l", "app!=web"];
     assert_eq!(paths(&with_key(&agent, &history).await["items"]), ["core/Secret/dock/one"]);
 }
 
@@ -128,9 +128,9 @@ async fn kubernetes_kinds_filter_with_unmatched_label_fails() {
     let Some((_fleet, server, agent)) = start_cluster(test, "").await else { return };
     populate(&server).await;
     agent.backup().await;
-    let nothing = restore(&agent, &server, &["-n", "dock", "--label", "app=nosuch"]).await;
+    let nothing = restore(&agent, &server, &["-n", "dock", "--selector", "app=nosuch"]).await;
     nothing.assert_refused("a mistyped label", Code::NothingMatches, &[]);
-    let flags = ["--kind", "cm,secret", "-n", "dock,default", "--label", "app=web"];
+    let flags = ["--kind", "cm,secret", "-n", "dock,default", "--selector", "app=web"];
     let report = restore(&agent, &server, &flags).await.success().json();
     assert_eq!(report["unmet"], json!(["--kind secret", "-n default"]));
 }

@@ -174,14 +174,15 @@ async fn kubernetes_errors_recommend_a_backup_from_before_the_deletion() {
 
     let from_good = format!("--backup {good}");
     for flags in [
-        &["-n", "shop", "--dry-run", "--point", &terminating][..],
-        &["-n", "shop", "--diff", "--point", &terminating],
+        &["-n", "shop", "--dry-run", "--backup", &terminating][..],
+        &["-n", "shop", "--diff", "--backup", &terminating],
         &["-n", "shop", "-l", "app=web"],
         &["-n", "shop", "cm/web", "cm/mail"],
     ] {
         let refused = restore(&agent, &server, flags).await;
         refused.assert_refused(&format!("{flags:?}"), Code::NothingMatches, &[]);
-        let selector = if flags.contains(&"--point") { &from_good } else { "--at before-deletion" };
+        let selector =
+            if flags.contains(&"--backup") { &from_good } else { "--at before-deletion" };
         assert!(recommended(&refused).ends_with(selector), "{flags:?}: {}", refused.stderr);
         assert!(refused.error().1.contains(&format!("from {good},")), "{}", refused.stderr);
     }
@@ -196,7 +197,7 @@ async fn kubernetes_errors_recommend_a_backup_from_before_the_deletion() {
     let (_, page) = ui.preview(&form.replace(&terminating, "before-deletion")).await;
     assert!(page.contains(&good) && page.contains("name=\"confirm\""), "{page}");
     let out = agent.directory().join("manifests");
-    let as_yaml = ["--point", &terminating, "-n", "shop", "--format", "yaml"];
+    let as_yaml = ["--backup", &terminating, "-n", "shop", "--format", "yaml"];
     agent.restore(&as_yaml, &out).await.assert_refused("manifests", Code::Partial, &[&from_good]);
 
     let refused = restore(&agent, &server, &["-n", "shop"]).await;

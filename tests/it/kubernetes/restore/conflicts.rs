@@ -34,7 +34,7 @@ async fn kubernetes_objects_restore_and_conflicts_are_saved_first() {
     // A restore to a directory writes only the selected objects, and no other Secret.
     for (more, written) in [
         (&["--kind", "secrets,deploy", "-n", "lab,shop"][..], "core/Secret/shop/db"),
-        (&["--label", "tier=web"], "core/ConfigMap/shop/app"),
+        (&["--selector", "tier=web"], "core/ConfigMap/shop/app"),
         (&["--kind=secret/db,deploy"], "core/Secret/shop/db"),
         (&["-n", "shop", "--source", "kubernetes", "--include", "app"], "core/ConfigMap/shop/app"),
     ] {
@@ -46,7 +46,7 @@ async fn kubernetes_objects_restore_and_conflicts_are_saved_first() {
     }
     let out = agent.directory().join("nothing");
     for (more, expected) in [
-        (&["--kind", "Secret", "--label", "foo=bar"][..], &["matches"][..]),
+        (&["--kind", "Secret", "--selector", "foo=bar"][..], &["matches"][..]),
         (&["--source", "nosuch"], &["nosuch", "kubernetes"]),
     ] {
         let done = agent.restore(more, &out).await;
@@ -74,7 +74,7 @@ async fn kubernetes_objects_restore_and_conflicts_are_saved_first() {
     let _ = restore(&agent, &server, &["--exclude", "core/ConfigMap/**"]).await.success();
     assert!(!server.has(&format!("{SHOP}/configmaps/app")).await);
     assert!(server.has(&guest).await);
-    let _ = restore(&agent, &server, &["--label", "tier=web"]).await.success();
+    let _ = restore(&agent, &server, &["--selector", "tier=web"]).await.success();
     assert!(server.has(&format!("{SHOP}/configmaps/app")).await);
 
     // A second restore has nothing to do.
@@ -156,7 +156,7 @@ async fn kubernetes_objects_restore_and_conflicts_are_saved_first() {
     let other = restore(&agent, &server, &["--include", "secret/db", "-n", "shop"]).await;
     assert_eq!(outcome(&other.success().json(), "core/Secret/shop/db"), "unchanged");
     let kek = kek.to_str().expect("UTF-8");
-    let ask = ["backup", "history", "cm", "app", "-n", "shop", "--cluster", &agent.cluster];
+    let ask = ["history", "cm", "app", "-n", "shop", "--cluster", &agent.cluster];
     let history = agent.cli.json(&[&ask[..], &["--kek", kek]].concat()).await;
     let states = &history["items"][0]["states"];
     assert_eq!((&states[0]["change"], &states[1]["change"]), (&json!("deleted"), &json!("added")));

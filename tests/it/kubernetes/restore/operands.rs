@@ -153,7 +153,7 @@ async fn kubernetes_selectors_support_every_operator() {
         (&["-l", "tier notin (web,db)"], &["plain"]),
         (&["-l", "!tier"], &["plain"]),
         (&["-l", "tier,tier!=db"], &["web"]),
-        (&["--label", "tier", "--label", "tier!=web"], &["db"]),
+        (&["--selector", "tier", "--selector", "tier!=web"], &["db"]),
     ] {
         let done = restore(&agent, &config, &[&preview[..], flags].concat()).await;
         let report = done.success().json();

@@ -102,7 +102,7 @@ async fn request_reaches_nothing_outside_its_namespace() {
     let log = site
         .agent
         .cli
-        .json(&["audit", "list", "--cluster", &site.agent.cluster, "--act", "restore"])
+        .json(&["audit", "list", "--cluster", &site.agent.cluster, "--action", "restore"])
         .await;
     assert_mentions(
         &log,

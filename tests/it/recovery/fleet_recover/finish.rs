@@ -24,7 +24,7 @@ impl BucketFleet {
         for (name, cli) in [("admin", &self.admin), ("alice", &alice)] {
             let key = cli.json(&["access", "fingerprint"]).await["fingerprint"].take();
             let key = key.as_str().unwrap();
-            let grant = format!("access grant {name} --fingerprint {key} --cluster harbour");
+            let grant = format!("access grant {name} --user-fingerprint {key} --cluster harbour");
             self.admin.json(&words(&grant)).await;
         }
         until_true("the bucket has Alice's keys", async || {

@@ -66,7 +66,7 @@ impl BucketFleet {
         let old = Cli::without_user().with_program(program);
         let directory = text(fleet.hosts[0].directory()).to_owned();
         let init = format!(
-            "fleet init --name home --listen {} --dir {directory} --recovery-key {} --settings {}",
+            "fleet init --name home --listen {} --dir {directory} --recovery-pub {} --settings {}",
             fleet.hosts[0].address(),
             text(&fleet.directory().join("keys/recovery.pub")),
             text(&settings)
@@ -282,7 +282,7 @@ async fn one_command_recovers_backups_users_policies_and_grants() {
     let key = alice.json(&["access", "fingerprint"]).await;
     let key = key["fingerprint"].as_str().unwrap();
     it.admin
-        .json(&["access", "grant", "alice", "--fingerprint", key, "--cluster", "harbour"])
+        .json(&["access", "grant", "alice", "--user-fingerprint", key, "--cluster", "harbour"])
         .await;
     until_true("the bucket has Alice's keys", async || {
         let from = format!("file://{}", text(&it.bucket));
@@ -669,7 +669,7 @@ async fn audit_log_continues_after_recoveries_and_names_losses() {
     let recovered = it.recover(OFF).await.success();
     assert!(!recovered.stderr.contains("audit verify"), "{recovered:?}");
     admin.json(&words(&continues_first)).await;
-    let labels = words("audit list --act label-cluster");
+    let labels = words("audit list --action label-cluster");
     assert_eq!(admin.json(&labels).await.as_array().unwrap().len(), 2);
     it.until_audit_is_saved(last + 1).await;
 

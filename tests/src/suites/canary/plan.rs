@@ -54,7 +54,7 @@ pub struct CanaryRoundPlan {
     pub moment: u32,
     /// Duration of a pause, in milliseconds.
     pub pause_ms: u64,
-    /// Duration of an undisturbed save, in milliseconds. It is set through `--limit`.
+    /// Duration of an undisturbed save, in milliseconds. It is set through `--limit-rate`.
     pub save_ms: u64,
     /// The node to ask for the snapshot: 0 for the leader, 1 or 2 for a follower.
     pub via: usize,

@@ -128,7 +128,7 @@ fn save_command(fleet: &Fleet, asked: u64, out: &Path, limit: u64) -> std::proce
     let operator = fleet.user(Role::Operator);
     let cli = Cli::for_fleet(&fleet.scratch("saver"), &addresses, operator.files());
     let (out, limit) = (out.display().to_string(), limit.to_string());
-    cli.command(&["snapshot", "save", &out, "--include-bundles", "--limit", &limit])
+    cli.command(&["snapshot", "save", &out, "--include-bundles", "--limit-rate", &limit])
 }
 
 async fn wait_for_new_leader(fleet: &Fleet, old: u64) {

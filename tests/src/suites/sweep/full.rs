@@ -99,7 +99,7 @@ pub async fn run(step: usize) -> SweepReport {
 
     let export = fleet.scratch("export").join("harbour.srx");
     let saved = fleet.scratch("saved").join("fleet.snapshot");
-    admin.json(&["backup", "export", "--point", "harbour@2", "--out", &text(&export)]).await;
+    admin.json(&["backup", "export", "--backup", "harbour@2", "--out", &text(&export)]).await;
     admin.json(&["snapshot", "save", &text(&saved)]).await;
     let (cluster, state) = (agent.id, agent.directory().to_owned());
     drop(agent);

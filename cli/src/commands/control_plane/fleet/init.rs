@@ -21,12 +21,12 @@ pub struct InitArgs {
     #[arg(
         long,
         value_name = "FILE",
+        env = "STRONGROOM_INIT_RECOVERY_PUB",
         required_unless_present_any = ["recovery_key", "share", "shares"],
         conflicts_with_all = ["recovery_key", "share", "shares"]
     )]
     pub recovery_pub: Option<PathBuf>,
     /// Recovery key, if you saved it as a single file. It takes the place of the shares
-    // Scripts for earlier releases also pass recovery.pub here.
     #[arg(
         long,
         value_name = "FILE",
@@ -92,13 +92,7 @@ pub struct InitArgs {
     pub node_name: Option<String>,
     /// Name of the first user, who gets the admin role [default: admin; with --from-snapshot,
     /// strongroom picks an unused name such as admin-2]
-    #[arg(
-        id = "operator",
-        long = "admin",
-        alias = "operator",
-        value_name = "NAME",
-        env = "STRONGROOM_INIT_OPERATOR"
-    )]
+    #[arg(id = "operator", long = "admin", value_name = "NAME", env = "STRONGROOM_INIT_OPERATOR")]
     pub user: Option<String>,
     /// Initialize the fleet if needed, then run the coordinator. Intended for
     /// containers
@@ -165,9 +159,9 @@ fn describe(view: &FleetInitView) -> String {
 }
 
 async fn initialize(arguments: InitArgs, context: &Context) -> Result<FleetInitView> {
-    let (key, shares) = (arguments.recovery_key.or(arguments.recovery_pub), arguments.shares);
+    let (key, shares) = (arguments.recovery_key, arguments.shares);
     let options = InitOptions {
-        recovery_key: key.clone().filter(|_| !shares.are_given()),
+        recovery_key: arguments.recovery_pub,
         name: arguments.name,
         from_snapshot: arguments.from_snapshot,
         partial: arguments.partial,

@@ -27,7 +27,7 @@ pub struct RenewArgs {
     #[command(flatten)]
     shares: ShareArgs,
     /// Also renew the user certificate in this directory
-    #[arg(id = "operator", long = "renew-user", alias = "operator", value_name = "DIR")]
+    #[arg(id = "operator", long = "renew-user", value_name = "DIR")]
     pub user_dir: Option<PathBuf>,
 }
 

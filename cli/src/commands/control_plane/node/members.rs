@@ -37,7 +37,7 @@ pub struct ChangeArgs {
     /// ID or name of the coordinator
     pub node: String,
     /// How long to wait for the change to finish, such as 90s or 5m. With 0, the change is only started
-    #[arg(long = "timeout", alias = "wait", value_name = "DURATION", default_value = "5m", value_parser = client::datetime::seconds)]
+    #[arg(long = "timeout", value_name = "DURATION", default_value = "5m", value_parser = client::datetime::seconds)]
     pub wait: u64,
 }
 

@@ -16,7 +16,7 @@ pub struct TokenArgs {
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_reachable_address)]
     pub address: String,
     /// Lifetime of the token, such as 90m; at most 24h
-    #[arg(long = "expires", alias = "ttl", value_name = "TIME", default_value = "1h", value_parser = client::datetime::seconds)]
+    #[arg(long = "expires", value_name = "TIME", default_value = "1h", value_parser = client::datetime::seconds)]
     pub ttl: u64,
 }
 

@@ -77,7 +77,7 @@ pub struct SaveArgs {
     #[arg(long, conflicts_with = "include_bundles")]
     pub no_bundles: bool,
     /// Maximum download rate per second, such as 16MiB. 0 means unlimited
-    #[arg(long = "limit-rate", alias = "limit", value_name = "SIZE", default_value = "0", value_parser = crate::commands::flags::size::parse)]
+    #[arg(long = "limit-rate", value_name = "SIZE", default_value = "0", value_parser = crate::commands::flags::size::parse)]
     pub limit: u64,
 }
 

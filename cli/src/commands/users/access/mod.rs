@@ -147,7 +147,7 @@ pub struct GrantArgs {
     #[arg(long)]
     all: bool,
     /// The output of the user's `strongroom access fingerprint`. Skips the prompt
-    #[arg(long = "user-fingerprint", alias = "fingerprint", value_name = "HEX")]
+    #[arg(long = "user-fingerprint", value_name = "HEX")]
     fingerprint: Option<String>,
     #[command(flatten)]
     change: ChangeArgs,
@@ -197,7 +197,7 @@ pub struct AddSignerArgs {
     /// The user's name
     user: String,
     /// The output of the user's `strongroom access fingerprint`. Skips the prompt
-    #[arg(long = "user-fingerprint", alias = "fingerprint", value_name = "HEX")]
+    #[arg(long = "user-fingerprint", value_name = "HEX")]
     fingerprint: Option<String>,
     #[command(flatten)]
     recovery: RecoveryArgs,

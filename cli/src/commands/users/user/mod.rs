@@ -124,11 +124,11 @@ pub struct AddArgs {
     #[arg(long)]
     pub again: bool,
     /// Lifetime of the token, such as 90s, 2h or 7d
-    #[arg(long, alias = "ttl", value_name = "TIME", requires = "role", default_value = "2h", value_parser = datetime::parse_duration_ms)]
+    #[arg(long, value_name = "TIME", requires = "role", default_value = "2h", value_parser = datetime::parse_duration_ms)]
     pub expires: u64,
     /// The fleet's public recovery key. Enrollment fails if the coordinators report a different
     /// public key [default: recovery.pub in --user-dir]
-    #[arg(long = "recovery-pub", alias = "recovery-key", value_name = "FILE", requires = "role")]
+    #[arg(long = "recovery-pub", value_name = "FILE", requires = "role")]
     pub recovery_key: Option<PathBuf>,
 }
 
@@ -137,7 +137,7 @@ pub struct AddArgs {
 pub struct ProfileArgs {
     /// The fleet's public recovery key, which the profile pins [default: recovery.pub in
     /// --user-dir]
-    #[arg(long = "recovery-pub", alias = "recovery-key", value_name = "FILE")]
+    #[arg(long = "recovery-pub", value_name = "FILE")]
     pub recovery_key: Option<PathBuf>,
 }
 
