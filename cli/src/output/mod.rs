@@ -16,7 +16,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use backup::text::escape::{plain, plain_json, plain_lines};
 use client::{Error, Result};
-use comfy_table::Table;
 use indicatif::{ProgressBar, ProgressStyle};
 use proto_types::Code;
 use serde::Serialize;
@@ -340,8 +339,7 @@ impl TextTable {
         self.details.push(String::new());
     }
 
-    /// Adds lines, each ending in a newline, to print unchanged below the last row. Do not split the rendered
-    /// table to insert them: on a terminal, a row can take any number of lines.
+    /// Adds lines, each ending in a newline, to print unchanged below the last row.
     pub fn push_details(&mut self, lines: &str) {
         if let Some(details) = self.details.last_mut() {
             details.push_str(lines);
@@ -353,15 +351,19 @@ impl TextTable {
         self.cells.len() == 1
     }
 
-    /// Renders the table with trimmed, newline-terminated lines. On a terminal, it is fitted to the
-    /// width. Otherwise each row is one line.
+    /// Renders the table with trimmed, newline-terminated lines. On a terminal, a table without
+    /// details is fitted to the width. Otherwise each row is one line.
     pub fn render(&self) -> String {
-        fit::table(&self.cells, &self.details, columns().map(usize::from))
+        match self.details.iter().all(String::is_empty) {
+            true => fit::lines(&self.cells, columns()).concat(),
+            false => self.render_unbroken(),
+        }
     }
 
     /// Renders each row on one line even on a terminal, for values that users copy.
     pub fn render_unbroken(&self) -> String {
-        fit::table(&self.cells, &self.details, None)
+        let rows = fit::lines(&self.cells, None).into_iter().zip(&self.details);
+        rows.map(|(row, details)| row + details).collect()
     }
 }
 
@@ -396,14 +398,6 @@ fn wrapped(rows: &[(&str, &str)], columns: Option<u16>) -> String {
         format!("{}\n", text.trim_end())
     };
     rows.iter().map(row).collect()
-}
-
-/// Renders a table with trimmed, newline-terminated lines.
-fn lines(table: &Table) -> String {
-    table
-        .lines()
-        .map(|line| format!("{}\n", line.strip_prefix(' ').unwrap_or(&line).trim_end()))
-        .collect()
 }
 
 #[cfg(test)]

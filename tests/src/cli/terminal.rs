@@ -65,17 +65,13 @@ fn remove_word(word: &str, list: &mut Vec<&str>) -> bool {
     list.iter().position(|found| *found == word).map(|at| list.remove(at)).is_some()
 }
 
-/// A terminal may wrap cells and repeat headers and first columns, but must not lose or repeat anything else.
+/// A terminal may wrap cells, but must not lose or repeat anything.
 fn compare(piped: &str, shown: &str) -> Result<(), String> {
     let mut extra = words(shown);
     if let Some(word) = words(piped).into_iter().find(|word| !remove_word(word, &mut extra)) {
         return Err(format!("{word:?} is missing"));
     }
-    let rows = piped.lines().filter(|line| !line.starts_with(' ') && cells(line).count() > 1);
-    let first_column: Vec<&str> =
-        rows.flat_map(|line| cells(line).take(1)).flat_map(words).collect();
-    let is_header = |word: &str| word.chars().all(|c| c.is_ascii_uppercase());
-    if let Some(word) = extra.iter().find(|word| !is_header(word) && !first_column.contains(word)) {
+    if let Some(word) = extra.first() {
         return Err(format!("{word:?} is repeated"));
     }
     // Commands and the indented lines below a row are never wrapped, and keep their order.
