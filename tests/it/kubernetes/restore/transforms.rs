@@ -93,7 +93,7 @@ async fn kubernetes_yaml_manifests_apply_unchanged() {
     };
     shell.create(OBJECTS).await;
     // YAML parsers disagree about these strings.
-    let words = "yes|y|N|Off|null|~||0755|089|0o7|0x1F|0b1|1_000|1e3|+.5|.inf|1:30|2026-01-02|=|<<|a: b|#a| a|a |\ta|a\n\n| a\nb|a\r\n|a\n---\nb|\n|é\u{2028}\u{85}\u{7f}";
+    let words = "yes|y|N|on|no|Off|null|~||0755|089|0o7|0x1F|0b1|1_000|1e3|+.5|.inf|1:30|12:30|9223372036854775808|2026-01-02|=|<<|a: b|#a| a|a |\ta|\ta\nb|\n\ta|a \n |a\n\n| a\nb|a\r\n|a\n---\nb|\n|é\u{2028}\u{85}\u{7f}";
     let texts: Vec<String> =
         words.split('|').map(str::to_owned).chain(["long  line ".repeat(30)]).collect();
     for (index, text) in texts.iter().enumerate() {
