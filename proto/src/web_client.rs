@@ -4,27 +4,18 @@
 //! followed. A URL can be a secret, so no error contains any part of it.
 
 use std::error::Error;
-use std::io;
-use std::pin::pin;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures::future::{Either, select};
-use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
-use hyper::header::{AUTHORIZATION, HOST, HeaderValue, PROXY_AUTHORIZATION, USER_AGENT};
 use hyper::{Request, Response, Uri};
-use hyper_util::client::proxy::matcher::Matcher;
-use hyper_util::rt::TokioIo;
+use hyper_util::client::proxy::matcher::Intercept;
+use reqwest::{Certificate, Proxy, Url};
+use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{CertificateError, ClientConfig, RootCertStore};
-use rustls_platform_verifier::ConfigVerifierExt;
-use tokio_rustls::TlsConnector;
+use rustls::{CertificateError, RootCertStore};
 
 use crate::certificate_time::find_tls_error;
-use crate::env::{Connection, Env, Net, TcpNet};
-use crate::fleet_client::proxy_tunnel::{connect_to_proxy, open_tunnel};
+use crate::env::{Env, Net, TcpNet, proxy};
 
 /// The time limit of a request, from connecting to the end of the response.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
@@ -56,35 +47,33 @@ pub enum WebError {
     TooLarge,
 }
 
-/// Sends HTTP/1.1 requests. Cloning is cheap.
+/// Sends HTTP/1.1 requests.
 #[derive(Clone)]
 pub struct WebClient {
     net: Arc<dyn Net>,
-    /// The system's CAs are loaded on first use, so plain HTTP works on a system without any.
-    tls: Arc<OnceLock<Arc<ClientConfig>>>,
-}
-
-impl std::fmt::Debug for WebClient {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.write_str("WebClient")
-    }
+    /// The only trusted CAs. `None` selects those of the system.
+    roots: Option<Vec<Certificate>>,
+    uses_proxy: bool,
 }
 
 impl WebClient {
     /// Creates a client that trusts the CAs in `ca_pem`, or else those of the system.
     pub fn new(ca_pem: Option<&[u8]>) -> Result<Self, WebError> {
         crate::tls::install_crypto_provider();
-        let tls = match ca_pem {
-            Some(pem) => OnceLock::from(Arc::new(trusting(pem).ok_or(WebError::InvalidCa)?)),
-            None => OnceLock::new(),
-        };
-        Ok(Self { net: Arc::new(TcpNet), tls: Arc::new(tls) })
+        let roots = ca_pem.map(|pem| parse_roots(pem).ok_or(WebError::InvalidCa)).transpose()?;
+        Ok(Self { net: Arc::new(TcpNet), roots, uses_proxy: true })
     }
 
     /// Returns this client with the network of `env`, which may be simulated.
     #[must_use]
     pub fn with_env(self, env: &Env) -> Self {
         Self { net: env.net.clone(), ..self }
+    }
+
+    /// Returns a client that ignores the proxy variables.
+    #[must_use]
+    pub fn without_proxy(self) -> Self {
+        Self { uses_proxy: false, ..self }
     }
 
     /// Sends a request with an absolute URL, and returns the response, whatever its status.
@@ -96,61 +85,47 @@ impl WebClient {
     }
 
     async fn attempt(&self, request: Request<Vec<u8>>) -> Result<Response<Vec<u8>>, WebError> {
-        let (mut head, body) = request.into_parts();
-        let server = WebServer::of(&head.uri)?;
-        let agent = HeaderValue::from_static(concat!("strongroom/", env!("CARGO_PKG_VERSION")));
-        let host = HeaderValue::from_str(&server.authority).map_err(|_| WebError::InvalidUrl)?;
-        head.headers.entry(USER_AGENT).or_insert(agent);
-        head.headers.insert(HOST, host);
-        if let Some(credentials) = basic_credentials(&head.uri) {
-            head.headers.entry(AUTHORIZATION).or_insert(credentials);
+        let (head, body) = request.into_parts();
+        let url = head.uri.to_string();
+        let variable = |name: &str| std::env::var(name).ok().filter(|_| self.uses_proxy);
+        let proxy = proxy::select(&parse_url(&url)?, None, variable).map_err(WebError::Connect)?;
+        let failed = |error: reqwest::Error| describe(&error, proxy.is_some());
+        let mut client = reqwest::Client::builder()
+            .user_agent(concat!("strongroom/", env!("CARGO_PKG_VERSION")))
+            .redirect(reqwest::redirect::Policy::none())
+            .http1_only()
+            .no_proxy();
+        if let Some(proxy) = &proxy {
+            client = client.proxy(to_reqwest_proxy(proxy).map_err(failed)?);
         }
-        let query = head.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
-        let mut target = format!("{}{query}", head.uri.path());
-
-        let net = self.net.as_ref();
-        let proxy = net.web_proxy_for(&head.uri).transpose().map_err(WebError::Connect)?;
-        let connection = match &proxy {
-            None => net.connect(&server.address).await,
-            // Proxies usually allow CONNECT only for port 443, and forward plain HTTP themselves.
-            Some(proxy)
-                if !server.is_tls && matches!(proxy.uri().scheme_str(), Some("http" | "https")) =>
-            {
-                target = format!("http://{}{target}", server.authority);
-                if let Some(credentials) = proxy.basic_auth() {
-                    head.headers.insert(PROXY_AUTHORIZATION, credentials.clone());
-                }
-                connect_to_proxy(net, proxy).await
+        // Plain HTTP must work on a system without CAs.
+        let is_tls = |url: &Uri| url.scheme_str() == Some("https");
+        let needs_roots = is_tls(&head.uri) || proxy.as_ref().is_some_and(|it| is_tls(it.uri()));
+        if self.roots.is_some() || !needs_roots {
+            client = client.tls_certs_only(self.roots.clone().unwrap_or_default());
+        }
+        let client = client.build().map_err(|_| WebError::NoSystemRoots)?;
+        let request = client.request(head.method, url).headers(head.headers).body(body);
+        let received = self.net.send_http(request).await;
+        let mut received = received.map_err(|error| describe(&*error, proxy.is_some()))?;
+        let mut response = Response::new(Vec::new());
+        *response.status_mut() = received.status();
+        *response.headers_mut() = received.headers().clone();
+        while let Some(chunk) = received.chunk().await.map_err(failed)? {
+            if response.body().len() + chunk.len() > RESPONSE_BYTES_MAX {
+                return Err(WebError::TooLarge);
             }
-            Some(proxy) => open_tunnel(net, proxy, &server.address).await,
-        };
-        let through = if proxy.is_some() { " (through the proxy)" } else { "" };
-        let unreachable =
-            |error: io::Error| WebError::Connect(format!("{}{through}", server.describe(&error)));
-        let mut connection = connection.map_err(unreachable)?;
-        if server.is_tls {
-            let name = ServerName::try_from(server.host.clone());
-            let name = name.map_err(|_| WebError::InvalidUrl)?;
-            let stream = TlsConnector::from(self.tls()?).connect(name, connection).await;
-            connection = Connection::new(stream.map_err(unreachable)?, None, None);
+            response.body_mut().extend_from_slice(&chunk);
         }
-        head.uri = target.parse().map_err(|_| WebError::InvalidUrl)?;
-        exchange(connection, Request::from_parts(head, Full::new(Bytes::from(body)))).await
-    }
-
-    fn tls(&self) -> Result<Arc<ClientConfig>, WebError> {
-        if let Some(config) = self.tls.get() {
-            return Ok(config.clone());
-        }
-        let config = ClientConfig::with_platform_verifier().map_err(|_| WebError::NoSystemRoots)?;
-        Ok(self.tls.get_or_init(|| Arc::new(config)).clone())
+        Ok(response)
     }
 }
 
 /// Parses a URL that [`WebClient::send`] accepts.
 pub fn parse_url(text: &str) -> Result<Uri, WebError> {
-    let url = text.parse().map_err(|_| WebError::InvalidUrl)?;
-    WebServer::of(&url).map(|_| url)
+    let is_valid =
+        |url: &Uri| matches!(url.scheme_str(), Some("http" | "https")) && Url::parse(text).is_ok();
+    text.parse().ok().filter(is_valid).ok_or(WebError::InvalidUrl)
 }
 
 /// Returns whether a URL uses HTTPS, or HTTP on loopback.
@@ -162,100 +137,45 @@ pub fn is_secure_url(text: &str) -> bool {
     url.scheme_str() == Some("https") || is_loopback
 }
 
-/// The server of a URL.
-struct WebServer {
-    is_tls: bool,
-    /// The name or IP address, without brackets.
-    host: String,
-    /// The host and the optional port, without credentials.
-    authority: String,
-    /// `host:port`.
-    address: String,
-}
-
-impl WebServer {
-    fn of(url: &Uri) -> Result<Self, WebError> {
-        let is_tls = match url.scheme_str() {
-            Some("https") => true,
-            Some("http") => false,
-            _ => return Err(WebError::InvalidUrl),
-        };
-        let host = url.host().filter(|host| !host.is_empty()).ok_or(WebError::InvalidUrl)?;
-        let authority = url.authority().and_then(|all| all.as_str().rsplit('@').next());
-        let authority = authority.unwrap_or(host);
-        let port = match url.port_u16() {
-            Some(port) => port,
-            None if authority != host => return Err(WebError::InvalidUrl),
-            None if is_tls => 443,
-            None => 80,
-        };
-        Ok(Self {
-            is_tls,
-            host: host.trim_matches(['[', ']']).to_owned(),
-            authority: authority.to_owned(),
-            address: format!("{host}:{port}"),
-        })
-    }
-
-    /// Describes a connection error without naming the server.
-    fn describe(&self, error: &io::Error) -> String {
-        match find_tls_error(error) {
-            Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
-                "the server's certificate is not signed by a trusted CA".to_owned()
-            }
-            Some(rustls::Error::InvalidCertificate(
-                CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-            )) => "the server's certificate is not valid for the host in the URL".to_owned(),
-            _ => error.to_string().replace(&self.address, "the server"),
-        }
-    }
-}
-
-fn trusting(pem: &[u8]) -> Option<ClientConfig> {
-    let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(pem) {
-        roots.add(certificate.ok()?).ok()?;
-    }
-    (!roots.is_empty())
-        .then(|| ClientConfig::builder().with_root_certificates(roots).with_no_client_auth())
-}
-
-/// Returns the `Authorization` header for a URL with credentials. The proxy matcher decodes them.
-fn basic_credentials(url: &Uri) -> Option<HeaderValue> {
-    let authority = url.authority().filter(|authority| authority.as_str().contains('@'))?;
-    let parsed =
-        Matcher::builder().all(format!("http://{authority}")).build_lossy().intercept(url)?;
-    parsed.basic_auth().cloned()
-}
-
-async fn exchange(
-    connection: Connection,
-    request: Request<Full<Bytes>>,
-) -> Result<Response<Vec<u8>>, WebError> {
-    let handshake = hyper::client::conn::http1::handshake(TokioIo::new(connection)).await;
-    let (mut sender, driver) = handshake.map_err(|error| exchange_error(&error))?;
-    let response = pin!(async move {
-        let response = sender.send_request(request).await;
-        let (head, body) = response.map_err(|error| exchange_error(&error))?.into_parts();
-        match Limited::new(body, RESPONSE_BYTES_MAX).collect().await {
-            Ok(body) => Ok(Response::from_parts(head, body.to_bytes().to_vec())),
-            Err(error) => Err(exchange_error(&*error)),
-        }
+fn parse_roots(pem: &[u8]) -> Option<Vec<Certificate>> {
+    let roots = CertificateDer::pem_slice_iter(pem).map(|der| {
+        let der = der.ok()?;
+        RootCertStore::empty().add(der.clone()).ok()?;
+        Certificate::from_der(&der).ok()
     });
-    // The driver is dropped when it ends, so that a request that it has not sent fails.
-    let (result, response) = match select(response, Box::pin(driver)).await {
-        Either::Left((response, _)) => return response,
-        Either::Right(ended) => ended,
-    };
-    response.await.map_err(|error| result.err().map_or(error, |cause| exchange_error(&cause)))
+    roots.collect::<Option<Vec<_>>>().filter(|roots| !roots.is_empty())
 }
 
-fn exchange_error(error: &(dyn Error + 'static)) -> WebError {
-    if error.is::<LengthLimitError>() {
-        return WebError::TooLarge;
+fn to_reqwest_proxy(selected: &Intercept) -> reqwest::Result<Proxy> {
+    // With `socks5h`, the proxy resolves the name.
+    let proxy = Proxy::all(selected.uri().to_string().replace("socks5://", "socks5h://"))?;
+    Ok(match (selected.raw_auth(), selected.basic_auth()) {
+        (Some((user, password)), _) => proxy.basic_auth(user, password),
+        (None, Some(header)) => proxy.custom_http_auth(header.clone()),
+        (None, None) => proxy,
+    })
+}
+
+/// Describes an error by its root cause, without naming the server.
+fn describe(error: &(dyn Error + 'static), is_proxied: bool) -> WebError {
+    let cause = match find_tls_error(error) {
+        Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
+            "the server's certificate is not signed by a trusted CA".to_owned()
+        }
+        Some(rustls::Error::InvalidCertificate(
+            CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
+        )) => "the server's certificate is not valid for the host in the URL".to_owned(),
+        // reqwest's own message quotes the URL.
+        _ => std::iter::successors(Some(error), |&cause| cause.source())
+            .filter(|cause| !cause.is::<reqwest::Error>())
+            .last()
+            .map_or_else(|| "unknown error".to_owned(), ToString::to_string),
+    };
+    match (error.downcast_ref().is_some_and(reqwest::Error::is_connect), is_proxied) {
+        (true, true) => WebError::Connect(format!("{cause} (through the proxy)")),
+        (true, false) => WebError::Connect(cause),
+        (false, _) => WebError::Exchange(cause),
     }
-    let cause = error.source().map(|cause| format!(": {cause}")).unwrap_or_default();
-    WebError::Exchange(format!("{error}{cause}"))
 }
 
 #[cfg(test)]
@@ -265,6 +185,7 @@ mod tests {
     use tokio::task::JoinHandle;
 
     use super::*;
+    use crate::env::Connection;
 
     /// Answers one request on loopback. Returns the port, and a task that returns the request head.
     async fn serve(tls: Option<rustls::ServerConfig>, reply: String) -> (u16, JoinHandle<String>) {
@@ -328,7 +249,10 @@ mod tests {
         let error = get(Some(&ca), format!("https://127.0.0.1:{port}/secret")).await.unwrap_err();
         assert!(error.to_string().ends_with("is not valid for the host in the URL"), "{error}");
 
-        assert_eq!(WebClient::new(Some(b"text")).unwrap_err(), WebError::InvalidCa);
+        let error = get(None, "http://127.0.0.1:0/secret".to_owned()).await.unwrap_err();
+        assert!(matches!(&error, WebError::Connect(cause) if !cause.contains("127.")), "{error}");
+
+        assert_eq!(WebClient::new(Some(b"text")).err(), Some(WebError::InvalidCa));
         for url in ["ftp://host/", "/path", "https://host:99999/", "https://", "host:80"] {
             assert_eq!(parse_url(url), Err(WebError::InvalidUrl), "{url}");
         }

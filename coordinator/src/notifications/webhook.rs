@@ -43,13 +43,11 @@ impl WebhookFailure {
 pub(super) struct Webhook<'a> {
     env: &'a Env,
     endpoint: &'a WebhookEndpoint,
-    /// Kept between requests, so that the system's CAs are loaded only once.
-    system_client: Option<WebClient>,
 }
 
 impl<'a> Webhook<'a> {
     pub(super) fn new(env: &'a Env, endpoint: &'a WebhookEndpoint) -> Self {
-        Self { env, endpoint, system_client: WebClient::new(None).ok() }
+        Self { env, endpoint }
     }
 
     pub(super) async fn get(&self) -> Result<(), WebhookFailure> {
@@ -70,7 +68,7 @@ impl<'a> Webhook<'a> {
         &self,
         build: impl FnOnce(&str) -> Result<Requests, String> + Send + 'static,
     ) -> Result<(), WebhookFailure> {
-        let (endpoint, system_client) = (self.endpoint.clone(), self.system_client.clone());
+        let endpoint = self.endpoint.clone();
         let prepare = move || -> Result<(WebClient, Requests), String> {
             let url = endpoint.url.read()?;
             let (mut requests, key) = build(url.as_str())?;
@@ -79,10 +77,7 @@ impl<'a> Webhook<'a> {
             let secrets = Zeroizing::new(format!("{} {}", *url, *key));
             let ca = endpoint.ca.map(|path| InputLimit::PEM.read(path)).transpose();
             let ca = ca.map_err(|error| format!("cannot read the CA file: {error}"))?;
-            let client = match (ca, system_client) {
-                (None, Some(client)) => Ok(client),
-                (ca, _) => WebClient::new(ca.as_ref().map(|pem| pem.as_slice())),
-            };
+            let client = WebClient::new(ca.as_ref().map(|pem| pem.as_slice()));
             Ok((client.map_err(|error| error.to_string())?, (requests, secrets)))
         };
         let prepared = self.env.blocking("prepare-notification", prepare).await;

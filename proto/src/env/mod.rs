@@ -15,8 +15,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use proto_types::env::{Clock, Random, SystemClock, SystemRandom};
+use reqwest::{RequestBuilder, Response};
 use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio::net::TcpStream;
+use tower::BoxError;
 
 use crate::env::proxy::SelectedProxy;
 use crate::log_throttle::LogThrottle;
@@ -143,9 +145,10 @@ pub trait Net: Send + Sync + 'static {
     fn proxy_for(&self, _address: &str) -> Option<SelectedProxy> {
         None
     }
-    /// Returns the proxy for a service outside the fleet, if there is one.
-    fn web_proxy_for(&self, _url: &hyper::Uri) -> Option<SelectedProxy> {
-        None
+    /// Sends a request to a service outside the fleet. reqwest opens its own sockets, so a
+    /// simulated network must override this.
+    fn send_http(&self, request: RequestBuilder) -> BoxFuture<'_, Result<Response, BoxError>> {
+        Box::pin(async { Ok(request.send().await?) })
     }
 }
 
@@ -165,8 +168,8 @@ impl Net for DirectNet {
     fn listen_local(&self, path: &Path) -> io::Result<Box<dyn Listener>> {
         self.0.listen_local(path)
     }
-    fn web_proxy_for(&self, url: &hyper::Uri) -> Option<SelectedProxy> {
-        self.0.web_proxy_for(url)
+    fn send_http(&self, request: RequestBuilder) -> BoxFuture<'_, Result<Response, BoxError>> {
+        self.0.send_http(request)
     }
 }
 
@@ -294,9 +297,6 @@ impl Net for TcpNet {
     }
     fn proxy_for(&self, address: &str) -> Option<SelectedProxy> {
         proxy::for_coordinator(address, |name| std::env::var(name).ok())
-    }
-    fn web_proxy_for(&self, url: &hyper::Uri) -> Option<SelectedProxy> {
-        proxy::select(url, None, |name| std::env::var(name).ok()).transpose()
     }
 }
 

@@ -98,7 +98,7 @@ fn timed_out() -> io::Error {
 }
 
 /// Connects to the proxy itself.
-pub(crate) async fn connect_to_proxy(net: &dyn Net, proxy: &Intercept) -> io::Result<Connection> {
+async fn connect_to_proxy(net: &dyn Net, proxy: &Intercept) -> io::Result<Connection> {
     let uri = proxy.uri();
     let mut connection = net.connect(&host_and_port(uri)).await?;
     if uri.scheme_str() == Some("https") {
@@ -112,11 +112,7 @@ pub(crate) async fn connect_to_proxy(net: &dyn Net, proxy: &Intercept) -> io::Re
 }
 
 /// Asks the proxy for a connection to `address`. The proxy resolves the name.
-pub(crate) async fn open_tunnel(
-    net: &dyn Net,
-    proxy: &Intercept,
-    address: &str,
-) -> io::Result<Connection> {
+async fn open_tunnel(net: &dyn Net, proxy: &Intercept, address: &str) -> io::Result<Connection> {
     let (uri, scheme) = (proxy.uri().clone(), proxy.uri().scheme_str());
     let destination: Uri = format!("https://{address}").parse().map_err(io::Error::other)?;
     let mut connection = Some(TokioIo::new(connect_to_proxy(net, proxy).await?));

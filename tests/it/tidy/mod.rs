@@ -115,9 +115,9 @@ fn invariant_l1_libraries_are_restricted_to_allowed_packages() {
         // Only the user's own process serves web pages.
         ("axum", &["ui"]),
         // Only `storage-bucket` accesses object stores, and it selects reqwest's TLS backend.
-        // `source-http` uses reqwest for Vault and Consul.
+        // `source-http` uses reqwest for Vault and Consul, and `proto` for notifications and SSO.
         ("object_store", &["storage-bucket"]),
-        ("reqwest", &["storage-bucket", "source-http"]),
+        ("reqwest", &["storage-bucket", "source-http", "proto"]),
         ("croner", &["proto"]),
         // Only `source-kubernetes` calls the Kubernetes API. The others read Secrets through it.
         ("kube", &["source-kubernetes"]),

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use proto::env::Connection;
 use proto::fleet_client::channel::presents_certificate;
+use proto::web_client::WebClient;
 use proto_types::Code;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::config::STATUS_PORT;
@@ -16,7 +16,6 @@ use crate::{Error, Result};
 const TIMEOUT: Duration = Duration::from_secs(60);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-const RESPONSE_BYTES_MAX: u64 = 4096;
 
 /// Checks every replica, and returns their names.
 #[proto::boxed]
@@ -56,15 +55,12 @@ pub(super) async fn probe_grpc(address: &str) -> std::io::Result<()> {
 async fn probe(config: &PodConfig, ordinal: usize) -> std::io::Result<()> {
     probe_grpc(&config.raft_address(ordinal)).await?;
     let host = format!("{}.{}", config.pod_name(ordinal), config.peers_host());
-    // Envoy sidecars reject HTTP/1.0, and route by the `Host` header.
-    let request =
-        format!("GET /ready HTTP/1.1\r\nHost: {host}:{STATUS_PORT}\r\nConnection: close\r\n\r\n");
-    let mut stream = TcpStream::connect((host, STATUS_PORT)).await?;
-    stream.write_all(request.as_bytes()).await?;
-    let mut response = String::new();
-    stream.take(RESPONSE_BYTES_MAX).read_to_string(&mut response).await?;
-    match response.split_whitespace().nth(1) {
-        Some("200") => Ok(()),
-        _ => Err(std::io::Error::other(response.lines().last().unwrap_or("no response"))),
+    let request = hyper::Request::get(format!("http://{host}:{STATUS_PORT}/ready"));
+    let request = request.body(Vec::new()).map_err(std::io::Error::other)?;
+    let client = WebClient::new(None).map_err(std::io::Error::other)?.without_proxy();
+    let response = client.send(request).await.map_err(std::io::Error::other)?;
+    match response.status().is_success() {
+        true => Ok(()),
+        false => Err(std::io::Error::other(String::from_utf8_lossy(response.body()).trim())),
     }
 }

@@ -6,6 +6,7 @@
 //! sequentially.
 
 mod sockets;
+mod web;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;

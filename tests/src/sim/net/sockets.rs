@@ -7,6 +7,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use proto::env::{BoxFuture, Connection, Listener, Net};
+use reqwest::{RequestBuilder, Response};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{mpsc, oneshot};
 
@@ -59,6 +60,13 @@ impl Net for SimSockets {
 
     fn listen_local(&self, path: &Path) -> io::Result<Box<dyn Listener>> {
         self.listen_on(Endpoint::Local(path.to_owned()))
+    }
+
+    fn send_http(
+        &self,
+        request: RequestBuilder,
+    ) -> BoxFuture<'_, Result<Response, super::web::BoxError>> {
+        Box::pin(super::web::send(self, request))
     }
 }
 
