@@ -339,7 +339,8 @@ impl TextTable {
         self.details.push(String::new());
     }
 
-    /// Adds lines, each ending in a newline, to print unchanged below the last row.
+    /// Adds lines, each ending in a newline, to print unchanged below the last row. Do not split the rendered
+    /// table to insert them: on a terminal, a row can take any number of lines.
     pub fn push_details(&mut self, lines: &str) {
         if let Some(details) = self.details.last_mut() {
             details.push_str(lines);
@@ -351,18 +352,19 @@ impl TextTable {
         self.cells.len() == 1
     }
 
-    /// Renders the table with trimmed, newline-terminated lines. On a terminal, a table without
-    /// details is fitted to the width. Otherwise each row is one line.
+    /// Renders the table with trimmed, newline-terminated lines. On a terminal, the last column is
+    /// wrapped. Otherwise each row is one line.
     pub fn render(&self) -> String {
-        match self.details.iter().all(String::is_empty) {
-            true => fit::lines(&self.cells, columns()).concat(),
-            false => self.render_unbroken(),
-        }
+        self.render_for(columns().map(usize::from))
     }
 
     /// Renders each row on one line even on a terminal, for values that users copy.
     pub fn render_unbroken(&self) -> String {
-        let rows = fit::lines(&self.cells, None).into_iter().zip(&self.details);
+        self.render_for(None)
+    }
+
+    fn render_for(&self, columns: Option<usize>) -> String {
+        let rows = fit::rows(&self.cells, columns).into_iter().zip(&self.details);
         rows.map(|(row, details)| row + details).collect()
     }
 }

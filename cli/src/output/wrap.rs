@@ -41,7 +41,7 @@ pub(super) fn hanging(label: &str, text: &str, indent: usize, columns: usize) ->
 }
 
 /// Splits at spaces outside backticks.
-pub(super) fn words(line: &str) -> Box<dyn Iterator<Item = Word<'_>> + '_> {
+fn words(line: &str) -> Box<dyn Iterator<Item = Word<'_>> + '_> {
     let mut in_code = false;
     let ends_word = move |c: char| {
         in_code ^= c == '`';

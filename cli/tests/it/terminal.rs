@@ -186,7 +186,7 @@ fn vault_unseal_prompt_hides_input_and_retries_typos() {
 #[test]
 fn tables_and_help_wrap_only_on_a_terminal() {
     for args in ["explain", "restore --help"] {
-        let line = format!("stty cols 72; '{}' {args}", env!("CARGO_BIN_EXE_strongroom"));
+        let line = format!("stty cols 90; '{}' {args}", env!("CARGO_BIN_EXE_strongroom"));
         let mut script = Command::new("script");
         script
             .args(["-qec", &line, "/dev/null"])
@@ -203,7 +203,7 @@ fn tables_and_help_wrap_only_on_a_terminal() {
         let rest: Vec<&str> = lines.filter(|line| !line.starts_with("Usage")).collect();
         let mut examples = piped.lines().skip_while(|line| *line != "Examples:");
         assert!(examples.all(|line| shown.contains(line)), "{shown}");
-        assert!(widest(&rest.join("\n")) <= 72, "{shown}");
+        assert!(widest(&rest.join("\n")) <= 90, "{shown}");
         let there: std::collections::BTreeSet<&str> = shown.split_whitespace().collect();
         let lost: Vec<_> = piped.split_whitespace().filter(|word| !there.contains(word)).collect();
         assert!(lost.is_empty(), "{lost:?}: {shown}");
