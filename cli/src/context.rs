@@ -51,7 +51,7 @@ impl Context {
         home: Option<PathBuf>,
         root_command: fn() -> clap::Command,
     ) -> Self {
-        let variable = std::env::var_os(crate::global_args::user_dir_variable()).map(PathBuf::from);
+        let variable = std::env::var_os(crate::global_args::USER_DIR_VARIABLE).map(PathBuf::from);
         let has_default_user_dir = global.user_dir.is_none() || global.user_dir == variable;
         let state_home = home.as_ref().map(|home| home.join(".local/state"));
         let user_dir = global

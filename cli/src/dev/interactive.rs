@@ -85,7 +85,7 @@ impl Demo<'_> {
         text.push_str(&format!("\nTry it in another terminal:\n  cd {}\n", quoted(&root)));
         let (program, directory) = self.program();
         // Override the name that the user's shell already sets.
-        let variable = crate::global_args::user_dir_variable();
+        let variable = crate::global_args::USER_DIR_VARIABLE;
         text.push_str(&format!("  export {variable}=$PWD/operator"));
         text.push_str(&format!(" KUBECONFIG=$PWD/{EMPTY_KUBECONFIG}"));
         if let Some(directory) = directory {

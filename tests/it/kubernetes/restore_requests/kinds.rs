@@ -22,7 +22,8 @@ async fn former_kind_is_saved_and_deleted_without_a_finding() {
     let refused = site.attempt("install_chart --set restoreRequests.legacyKind=true").await;
     assert!(refused.exit != 0 && refused.stderr.contains("legacyKind"), "{refused:?}");
 
-    let page = std::fs::read_to_string(workspace().join("docs/operations/upgrade.md")).unwrap();
+    let page =
+        std::fs::read_to_string(workspace().join("docs/operations").join("upgrade.md")).unwrap();
     let blocks = blocks(&page);
     let removal = blocks.iter().find(|it| it.text.contains("delete crd restores."));
     let removal = &removal.expect("the upgrade deletes the CRD").text;
