@@ -2,7 +2,8 @@
 //!
 //! Every JSON scalar is also a YAML scalar, so scalars are copied from the JSON text instead of being decoded. That
 //! keeps field order, the digits of large numbers and the escapes of terminal control characters, and makes no
-//! temporary copies of secrets. A YAML serializer guarantees none of these.
+//! temporary copies of secrets. serde-saphyr would round such numbers, and leaves bidirectional
+//! controls unescaped.
 
 use std::fmt;
 

@@ -1,5 +1,8 @@
 //! Kubernetes API discovery. Uses aggregated discovery (two requests), or one request per group
 //! version on servers older than 1.26.
+//!
+//! kube's `Discovery` discards the freshness of a group version, so the kinds of an unavailable
+//! aggregated API would look deleted.
 
 use std::collections::HashSet;
 

@@ -100,7 +100,7 @@ struct ListPageRequest {
 }
 
 impl ListPageRequest {
-    async fn send(self, room: Vec<u8>) -> Result<Vec<u8>, ApiFailure> {
+    async fn send(self) -> Result<Vec<u8>, ApiFailure> {
         let parameters = ListParams {
             label_selector: self.which.label_selector(),
             field_selector: self.which.field_selector(),
@@ -121,7 +121,7 @@ impl ListPageRequest {
             }
             Ok(request)
         };
-        self.api.request_bytes(&operation, request, room).await
+        self.api.request_bytes(&operation, request).await
     }
 }
 
@@ -135,9 +135,6 @@ pub struct Lister {
     restarts: u32,
     /// The prefetch of the next page.
     ahead: Option<AbortOnDropHandle<Result<Vec<u8>, ApiFailure>>>,
-    /// A buffer from an earlier page, kept for reuse because allocating megabytes for each page is
-    /// expensive.
-    spare: Vec<u8>,
     /// The list's resource version. Empty before the first page.
     pub(crate) version: String,
 }
@@ -160,7 +157,6 @@ impl Lister {
             keeps_unparsed: false,
             restarts: 0,
             ahead: None,
-            spare: Vec::new(),
             version: String::new(),
         }
     }
@@ -227,7 +223,7 @@ impl Lister {
                 Some(ahead) => ahead.await.unwrap_or_else(|_| {
                     Err(ApiFailure::Failed("a page request ended without a result".to_owned()))
                 }),
-                None => self.question.clone().send(std::mem::take(&mut self.spare)).await,
+                None => self.question.clone().send().await,
             };
             let answer = match asked {
                 Ok(answer) => answer,
@@ -258,7 +254,6 @@ impl Lister {
                     continue;
                 }
             }
-            self.spare = answer;
             return Ok(true);
         }
     }
@@ -318,8 +313,7 @@ impl Lister {
     /// Prefetches the next page.
     fn prefetch(&mut self) {
         if self.question.token.is_some() {
-            let room = std::mem::take(&mut self.spare);
-            let next = tokio::spawn(self.question.clone().send(room));
+            let next = tokio::spawn(self.question.clone().send());
             self.ahead = Some(AbortOnDropHandle::new(next));
         }
     }

@@ -331,36 +331,31 @@ impl KubeApi {
         operation: &RequestDescription,
         request: impl Fn() -> Result<http::Request<Vec<u8>>, ::kube::core::request::Error>,
     ) -> Result<Value, ApiFailure> {
-        let bytes = self.request_bytes(operation, request, Vec::new()).await?;
+        let bytes = self.request_bytes(operation, request).await?;
         backup::json::parse(&bytes).map_err(|error| invalid_response(&error))
     }
 
-    /// Sends a request with retries and returns the raw body, reusing `room` as the buffer.
+    /// Sends a request with retries and returns the raw body.
     pub(crate) async fn request_bytes(
         &self,
         operation: &RequestDescription,
         request: impl Fn() -> Result<http::Request<Vec<u8>>, ::kube::core::request::Error>,
-        room: Vec<u8>,
     ) -> Result<Vec<u8>, ApiFailure> {
-        let (mut room, request) = (Some(room), &request);
-        let once = || {
-            let room = room.take().unwrap_or_default();
-            async {
-                let request = request().map_err(|error| AttemptFailure {
-                    failure: ApiFailure::Invalid(error.to_string()),
-                    after: None,
-                })?;
-                let Some(throttle) = &self.throttle else {
-                    return self.attempt(operation, request, room).await;
-                };
-                let mut room = room;
-                let send = || self.attempt(operation, request.clone(), std::mem::take(&mut room));
-                let delay = |response: &Result<Vec<u8>, AttemptFailure>| {
-                    let error = response.as_ref().err().filter(|it| it.failure.is_throttled())?;
-                    Some(error.after.unwrap_or(DELAY_MIN).min(RETRY_AFTER_MAX))
-                };
-                throttle.run(send, delay).await
-            }
+        let request = &request;
+        let once = || async {
+            let request = request().map_err(|error| AttemptFailure {
+                failure: ApiFailure::Invalid(error.to_string()),
+                after: None,
+            })?;
+            let Some(throttle) = &self.throttle else {
+                return self.attempt(operation, request).await;
+            };
+            let send = || self.attempt(operation, request.clone());
+            let delay = |response: &Result<Vec<u8>, AttemptFailure>| {
+                let error = response.as_ref().err().filter(|it| it.failure.is_throttled())?;
+                Some(error.after.unwrap_or(DELAY_MIN).min(RETRY_AFTER_MAX))
+            };
+            throttle.run(send, delay).await
         };
         let delays = ExponentialBuilder::default()
             .with_min_delay(DELAY_MIN)
@@ -390,9 +385,8 @@ impl KubeApi {
         &self,
         operation: &RequestDescription,
         request: http::Request<Vec<u8>>,
-        room: Vec<u8>,
     ) -> Result<Vec<u8>, AttemptFailure> {
-        let answer = transport::request_bytes(&self.client, request, room);
+        let answer = transport::request_bytes(&self.client, request);
         match tokio::time::timeout(READ_TIMEOUT, answer).await {
             Ok(answer) => answer.map_err(|error| failure(error, operation)),
             Err(_) => Err(AttemptFailure {

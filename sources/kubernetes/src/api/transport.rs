@@ -1,10 +1,7 @@
 //! Builds a `kube` client on a custom transport.
 //!
-//! It differs from the default transport in three ways:
-//! - It sends immediately. By default, small requests wait 40 ms for an acknowledgment after each
-//!   handshake.
-//! - It reads from the socket in larger blocks than TLS requests.
-//! - It reuses the previous response's buffer, because a list page can be megabytes.
+//! kube's own transport does not set `TCP_NODELAY`, so its first request waits 40 ms for an
+//! acknowledgment (see docs/benchmarks.md). It also sends no keepalives.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -171,19 +168,16 @@ where
     Ok(Client::new(service, config.default_namespace))
 }
 
-/// Sends a request and returns the response body, reusing `room` as the buffer. An error status is
-/// returned as an API error.
+/// Sends a request and returns the response body. An error status is returned as an API error.
 pub(crate) async fn request_bytes(
     client: &Client,
     request: http::Request<Vec<u8>>,
-    room: Vec<u8>,
 ) -> Result<Vec<u8>, ::kube::Error> {
     let response = client.send(request.map(Body::from)).await?;
     let code = response.status();
     let after = retry_after_seconds(response.headers());
     let mut body = response.into_body();
-    let mut bytes = room;
-    bytes.clear();
+    let mut bytes = Vec::new();
     // Copy each frame as it arrives, so that the connection can reuse its read buffer.
     while let Some(frame) = body.frame().await.transpose().map_err(|_| truncated_response())? {
         bytes.extend_from_slice(frame.data_ref().map_or(&[], |data| data));
@@ -273,7 +267,7 @@ mod tests {
         // Rotate the token in the file.
         std::fs::write(token.path(), "new\r\n").unwrap();
         let request = http::Request::get("/version").body(Vec::new()).unwrap();
-        assert_eq!(request_bytes(&client, request, Vec::new()).await.unwrap(), b"ok");
+        assert_eq!(request_bytes(&client, request).await.unwrap(), b"ok");
         let asked = proxying.await.unwrap().to_lowercase();
         assert!(asked.starts_with("connect api.example:6443 http/1.1\r\n"), "{asked}");
         assert!(asked.contains("proxy-authorization: basic dtpw"), "{asked}");
@@ -294,7 +288,7 @@ mod tests {
             });
             let client = Client::new(answer, "default");
             let request = http::Request::new(Vec::new());
-            let error = request_bytes(&client, request, Vec::new()).await.unwrap_err();
+            let error = request_bytes(&client, request).await.unwrap_err();
             let ::kube::Error::Api(status) = error else { panic!("{error}") };
             assert_eq!(status.code, 429);
             assert_eq!(status.details.map_or(0, |d| d.retry_after_seconds), expected, "{header:?}");

@@ -168,7 +168,7 @@ impl KubeObjectWriter<'_> {
         for noted in notes {
             let url = noted.url();
             let delete = || Request::new(url.clone()).delete(&noted.name, &DeleteParams::default());
-            match self.api.request_bytes(&describe_request("delete"), delete, Vec::new()).await {
+            match self.api.request_bytes(&describe_request("delete"), delete).await {
                 Ok(_) | Err(ApiFailure::NotFound | ApiFailure::Forbidden { .. }) => {}
                 Err(failure) => {
                     tracing::warn!(name = noted.name, %failure, "cannot delete the temporary record of dependents")
