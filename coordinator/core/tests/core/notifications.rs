@@ -130,11 +130,10 @@ fn receivers_recorded_after_a_restore_learn_of_it() {
 #[test]
 fn enrolling_a_revoked_cluster_again_reopens_its_findings() {
     use coordinator_core::{
-        AUTOMATION_LEVEL, CreateEnrollToken, EnrollGrant, PrincipalId, RedeemEnrollToken,
-        RevokeParty,
+        CreateEnrollToken, EnrollGrant, PrincipalId, RedeemEnrollToken, RevokeParty,
     };
     let mut world = CoreTestWorld::new();
-    world.ok(Command::RaiseLevel(RaiseLevel { to: AUTOMATION_LEVEL }));
+    world.ok(Command::RaiseLevel(RaiseLevel { to: proto_types::Level::RUNNING }));
     world.ok(crate::encoding::fixtures::set_authority());
     open_finding(&mut world);
     world.ok(set_receivers(&["a"]));
