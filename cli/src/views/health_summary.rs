@@ -72,7 +72,7 @@ pub(super) mod tests {
             items: 1,
             logical_bytes: 1,
             proofs: vec![v1::SourceProof {
-                source: "vault".to_owned(),
+                source: "secrets".to_owned(),
                 state: state.into(),
                 ..Default::default()
             }],
@@ -196,16 +196,16 @@ pub(super) mod tests {
             [
                 "cluster new: no backups yet",
                 "cluster unseen: the coordinators cannot confirm that the last backup is in the bucket",
-                "cluster unproved: the source vault has no usable backup from the last 24 hours",
-                "cluster unproved: the source vault is incomplete in the newest backup",
-                "cluster old: the source vault has no usable backup from the last 24 hours",
+                "cluster unproved: the source secrets has no usable backup from the last 24 hours",
+                "cluster unproved: the source secrets is incomplete in the newest backup",
+                "cluster old: the source secrets has no usable backup from the last 24 hours",
             ]
         );
     }
 
     /// Sets an RPO, and adds a source with this age.
     fn with_rpo(mut status: v1::ClusterStatus, rpo_ms: u64, age_ms: u64) -> v1::ClusterStatus {
-        let (source, last_complete_ms) = ("vault".to_owned(), NOW - age_ms);
+        let (source, last_complete_ms) = ("secrets".to_owned(), NOW - age_ms);
         let rpo_missed = age_ms > rpo_ms;
         let sources = vec![v1::SourceFreshness { source, last_complete_ms, age_ms, rpo_missed }];
         status.cluster.as_mut().unwrap().protection =
@@ -231,7 +231,7 @@ pub(super) mod tests {
             "3 of 4 clusters are not protected: emptied (backup empty), hourly (backup too old), \
              old (backup too old)"
         );
-        let problem = "cluster hourly does not meet its RPO of 2h: vault was last backed up 3h ago";
+        let problem = "cluster hourly does not meet its RPO of 2h: secrets was last backed up 3h ago";
         assert_eq!((health.needs[2].severity, &*health.needs[2].what), ("critical", problem));
     }
 

@@ -316,7 +316,7 @@ fn shares_with_different_faults_give_distinct_errors() {
         "share-1",
     ]);
     assert_eq!(ran.code, 7, "{}", ran.stderr);
-    assert!(ran.stderr.contains("key share"), "{}", ran.stderr);
+    assert!(ran.stderr.contains("a share of a recovery key"), "{}", ran.stderr);
 }
 
 #[test]
@@ -370,7 +370,7 @@ fn key_attest_checks_one_share_alone() {
         ("forged", "recovery.pub", "DAMAGED", "forged: share 2 "),
         ("short", "recovery.pub", "KEY_TOO_SHORT", "short: "),
         ("share-1", "recovery-v1.pub", "KEY_MISSING", "recovery.pub"),
-        ("share-1", "share-2", "WRONG_KEY", "key share"),
+        ("share-1", "share-2", "WRONG_KEY", "a share of a recovery key"),
         ("share-1", "absent", "KEY_MISSING", "absent"),
     ] {
         let ran = attest(file, public);

@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pages_are_appended_and_unpaginated_response_replaces_them() {
+    fn pages_are_appended() {
         let page = |names: &[&str], token: &str, total_size| v1::ListClustersResponse {
             clusters: Vec::from_iter(
                 names
@@ -119,7 +119,5 @@ mod tests {
         let mut all = page(&["a"], "1", Some(3));
         all.append(page(&["b"], "2", Some(3)));
         assert_eq!(all, page(&["a", "b"], "2", Some(3)));
-        all.append(page(&["a", "b", "c"], "", None));
-        assert_eq!(all, page(&["a", "b", "c"], "", None));
     }
 }

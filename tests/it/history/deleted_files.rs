@@ -68,8 +68,8 @@ async fn history_finds_deleted_file() {
     // The printed command works.
     let command = history["items"][0]["states"][2]["command"].as_str().expect("a command");
     let words =
-        command.replace('\'', "").replace("--to restored", &format!("--to {}", out.display()));
-    let words: Vec<&str> = words.split(' ').skip(1).collect();
+        shlex::split(&command.replace("--to restored", &format!("--to {}", out.display())));
+    let words: Vec<&str> = words.iter().flatten().skip(1).map(String::as_str).collect();
     let _ = agent.cli.run(&words).await.success();
     let back = std::fs::read(out.join("menu[1].txt")).expect("it is back");
     assert_eq!((back.as_slice(), out.join("prices").exists()), (&b"soup"[..], false));

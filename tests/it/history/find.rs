@@ -52,7 +52,7 @@ async fn find_reports_lifetimes_and_working_restore_commands() {
 
     for (flags, total, paths) in [
         ("--deleted", 1, json!(["Menu"])),
-        ("menu -l env=prod", 1, json!(["menu.old"])),
+        ("menu --cluster-selector env=prod", 1, json!(["menu.old"])),
         ("*.OLD", 1, json!(["menu.old"])),
         ("menu --limit 1", 2, json!(["Menu"])),
     ] {
