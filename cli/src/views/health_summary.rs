@@ -231,7 +231,8 @@ pub(super) mod tests {
             "3 of 4 clusters are not protected: emptied (backup empty), hourly (backup too old), \
              old (backup too old)"
         );
-        let problem = "cluster hourly does not meet its RPO of 2h: secrets was last backed up 3h ago";
+        let problem =
+            "cluster hourly does not meet its RPO of 2h: secrets was last backed up 3h ago";
         assert_eq!((health.needs[2].severity, &*health.needs[2].what), ("critical", problem));
     }
 

@@ -67,8 +67,7 @@ async fn history_finds_deleted_file() {
     assert_eq!(history["points"].as_u64(), Some(unchanged), "{history}");
     // The printed command works.
     let command = history["items"][0]["states"][2]["command"].as_str().expect("a command");
-    let words =
-        shlex::split(&command.replace("--to restored", &format!("--to {}", out.display())));
+    let words = shlex::split(&command.replace("--to restored", &format!("--to {}", out.display())));
     let words: Vec<&str> = words.iter().flatten().skip(1).map(String::as_str).collect();
     let _ = agent.cli.run(&words).await.success();
     let back = std::fs::read(out.join("menu[1].txt")).expect("it is back");

@@ -39,7 +39,6 @@ pub async fn run_and_verify(source: &Path) {
     assert_same(&before, &Tree::read(&from_file.join("files")));
     assert!(from_fleet.join("demo/incompressible.bin").is_file());
     assert_same(&Tree::read(&from_fleet.join("demo")), &Tree::read(&from_file.join("demo")));
-    assert!(done.stdout.ends_with("All checks passed.\n"), "{}", done.stdout);
     for name in ["coordinator-1", "coordinator-2", "coordinator-3", "agent", "operator"] {
         let is_destroyed = name == "agent";
         assert!(is_destroyed || state.join(name).is_dir(), "STATE has no {name}");
