@@ -45,7 +45,7 @@ jobs:
             [ ${{ matrix.part }} != macos ] || tests/peers/install macos
             export CARGO_PROFILE_RELEASE_DEBUG_ASSERTIONS=true CARGO_PROFILE_RELEASE_OVERFLOW_CHECKS=true
             tests/prove ${{ matrix.part }}
-            # The CI workflow lacks that binary, so it skips the tests that need it.
+            # The CI workflow omits the long tests, and those that need the released binary.
             [ ${{ matrix.part }} != releases ] || STRONGROOM_E2E=programs tests/second-tier
       - if: ${{ !cancelled() && hashFiles('target/prove/table.md') != '' }}
         run: cat target/prove/table.md >>"$GITHUB_STEP_SUMMARY"
