@@ -93,7 +93,9 @@ async fn report_low_level(raft: &RaftNode, peers: &Peers, blocker: &Initializati
             ),
             // This node is new, and waits for its first leader.
             None if state.fleet().is_none() => continue,
-            None => "The level rises once a quorum of upgraded coordinators is running".to_owned(),
+            None => "The level rises once a quorum of upgraded coordinators is running, and has \
+                     waited 30 seconds for the others"
+                .to_owned(),
         };
         let message = format!(
             "coordinator {} serves only from feature level {}, but the fleet is at level {}. \

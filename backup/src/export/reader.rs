@@ -212,7 +212,10 @@ const FOREIGN: &str = "it does not begin with point.json";
 /// Magic bytes of compression formats that may have been applied in transit, with advice for each.
 const COMPRESSION_MAGIC: [(&[u8], &str); 5] = [
     (b"\x1f\x8b", "it is compressed with gzip; decompress it with gunzip"),
-    (b"\x28\xb5\x2f\xfd", "it is compressed with zstd; decompress it with unzstd"),
+    (
+        b"\x28\xb5\x2f\xfd",
+        "it is compressed with zstd; unless it is a coordinator snapshot, decompress it with unzstd",
+    ),
     (b"\xfd7zXZ", "it is compressed with xz; decompress it with unxz"),
     (b"BZh", "it is compressed with bzip2; decompress it with bunzip2"),
     (b"PK\x03\x04", "it is a zip archive; extract it with unzip"),

@@ -352,8 +352,8 @@ impl TextTable {
         self.cells.len() == 1
     }
 
-    /// Renders the table with trimmed, newline-terminated lines. On a terminal, the last column is
-    /// wrapped. Otherwise each row is one line.
+    /// Renders the table with trimmed, newline-terminated lines. On a terminal, it is fitted to
+    /// the width. Otherwise each row is one line.
     pub fn render(&self) -> String {
         self.render_for(columns().map(usize::from))
     }

@@ -167,7 +167,8 @@ impl Engine {
                 response.level,
                 Level::RUNNING
             );
-            return Err(ApiError::new(Code::LevelTooLow, message).into());
+            let remedy = "upgrade the coordinators first; see docs/operations/upgrade.md";
+            return Err(ApiError::new(Code::LevelTooLow, message).with_remedy(remedy).into());
         }
         let cluster = response.cluster.as_ref().ok_or(BackupError::Answer("cluster"))?;
         if cluster.name != self.config.cluster {
