@@ -163,12 +163,12 @@ impl Engine {
             // The request has ended the previous epoch.
             self.status.epoch = if self.status.epoch == 0 { 0 } else { response.epoch };
             let message = format!(
-                "the fleet is at feature level {}, and this agent needs level {}",
+                "the fleet is at feature level {}, and this agent needs level {}; upgrade the \
+                 coordinators first, as docs/operations/upgrade.md describes",
                 response.level,
                 Level::RUNNING
             );
-            let remedy = "upgrade the coordinators first; see docs/operations/upgrade.md";
-            return Err(ApiError::new(Code::LevelTooLow, message).with_remedy(remedy).into());
+            return Err(ApiError::new(Code::LevelTooLow, message).into());
         }
         let cluster = response.cluster.as_ref().ok_or(BackupError::Answer("cluster"))?;
         if cluster.name != self.config.cluster {
