@@ -121,8 +121,8 @@ fn diagnose(error: &SnapshotFileError, path: &Path) -> (Error, Option<Restorable
         .ok()
         .and_then(|file| coordinator_snapshot::salvage(file).ok());
     let Some(usable) = salvaged else {
-        let remedy = "check that this is a coordinator snapshot, and not an exported backup. If it is \
-                      one, use another copy or an older snapshot";
+        let remedy = "if this is an exported backup, restore it as one. If it is a snapshot, use \
+                      another copy or an older snapshot";
         return (refused.with_remedy(remedy), None);
     };
     let backups = usable.counts.points;
