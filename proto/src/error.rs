@@ -154,7 +154,9 @@ pub fn os_error_number(text: &str) -> Option<i32> {
 const fn grpc_code(code: Code) -> tonic::Code {
     match code {
         Code::Internal | Code::LocalIo => tonic::Code::Internal,
-        Code::InvalidArgument | Code::InvalidConfig => tonic::Code::InvalidArgument,
+        Code::InvalidArgument | Code::InvalidConfig | Code::ChoiceNeeded => {
+            tonic::Code::InvalidArgument
+        }
         Code::Unavailable | Code::Busy | Code::AddressInUse => tonic::Code::Unavailable,
         Code::DeadlineExceeded => tonic::Code::DeadlineExceeded,
         Code::Unauthenticated | Code::SsoLoginRefused => tonic::Code::Unauthenticated,

@@ -91,6 +91,7 @@ pub(crate) const fn is_refusal(code: Code) -> bool {
         | Code::UpdatesGone
         | Code::SsoNotConfigured
         | Code::SsoUnavailable
+        | Code::ChoiceNeeded
         | Code::UploadFirst => false,
         Code::InvalidArgument
         | Code::InvalidConfig

@@ -59,6 +59,9 @@ codes! {
     /// The request or a command-line argument is invalid.
     InvalidArgument = "INVALID_ARGUMENT", retry false, exit 2,
         "correct the argument named in the error; run the command with `--help` for usage";
+    /// A restore changed nothing, because you must first choose a backup or a deletion, or give your consent.
+    ChoiceNeeded = "CHOICE_NEEDED", retry false, exit 2,
+        "run one of the commands that the error offers; see docs/restore.md";
     /// A config file is invalid.
     InvalidConfig = "INVALID_CONFIG", retry false, exit 2,
         "correct the config key named in the error; see docs/configuration.md";
