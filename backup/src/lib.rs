@@ -24,6 +24,7 @@ pub mod store;
 #[doc(hidden)]
 pub mod testing;
 pub mod text;
+pub mod timeline;
 
 pub use opened::{DecryptionKey, OpenedBackup};
 pub use text::suggestions::closest_match;

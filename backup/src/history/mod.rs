@@ -3,22 +3,22 @@
 //! It reads each manifest once instead of opening each backup, and compares two backups with the
 //! same full manifest by their deltas alone. Only the `reader` submodule performs I/O.
 
-mod before_loss;
+
 mod groups;
 pub mod item_comparison;
 pub mod items;
-pub mod last_good;
+
 pub mod reader;
 
 use std::collections::{HashMap, HashSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use bundle::{Item, SourceMetadata, SourceStatus};
+use bundle::{Item, SourceMetadata, SourceReading, SourceStatus};
 use futures::{StreamExt, stream};
 use proto_types::{BundleId, Sequence};
 
-pub use before_loss::last_before_loss;
+
 pub use groups::{ChangeBurst, ChangeEvent, added_revision, groups};
 pub use item_comparison::{ItemChangeKind, ItemPair};
 pub use items::LayeredItems;
@@ -45,6 +45,8 @@ pub struct BackupItems {
     pub items: LayeredItems,
     /// The status of each source, according to the manifest.
     pub source_statuses: Vec<SourceStatus>,
+    /// Empty in the manifests of older releases.
+    pub readings: Vec<SourceReading>,
     /// The preceding manifest that this one names, if that was read.
     pub predecessor: Option<BundleId>,
     /// The metadata of the backup's sources.
@@ -59,7 +61,8 @@ impl BackupItems {
             info: backup.info().clone(),
             items: LayeredItems::full(items.cloned().collect()),
             source_statuses: backup.manifest().source_statuses.clone(),
-            predecessor: None,
+            readings: backup.manifest().readings.clone(),
+predecessor: None,
             metadata: Arc::new(backup.manifest().metadata.clone()),
         }
     }
@@ -194,7 +197,8 @@ fn list(
         }
     };
     let (source_statuses, predecessor) = (own.source_statuses.clone(), Some(own.predecessor));
-    Ok(BackupItems { info: info.clone(), items, source_statuses, predecessor, metadata })
+    let (info, readings) = (info.clone(), own.readings.clone());
+Ok(BackupItems { info, items, source_statuses, readings, predecessor, metadata })
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 
 use bundle::{
     BlobId, BundleExpectation, Item, KeyBundleSecrets, Keyring, ManifestForm, OpenError, Piece,
-    SourceMetadata, SourceStatus,
+    SourceMetadata, SourceReading, SourceStatus,
 };
 use futures::{StreamExt, stream};
 use proto_types::{BundleId, Code, HeaderError, SigningPublicKey, lock};
@@ -33,7 +33,8 @@ pub(super) struct ManifestView {
     pub(super) signer: SigningPublicKey,
     pub(super) predecessor: BundleId,
     pub(super) source_statuses: Vec<SourceStatus>,
-    pub(super) items: LayeredItems,
+    pub(super) readings: Vec<SourceReading>,
+pub(super) items: LayeredItems,
     pub(super) metadata: Arc<SourceMetadata>,
 }
 
@@ -314,5 +315,6 @@ fn open_manifest_view(
     };
     let (source_statuses, metadata) =
         (opened.manifest.source_statuses, Arc::new(opened.manifest.metadata));
-    Ok(ManifestView { claims, signer: keys.signer, predecessor, source_statuses, items, metadata })
+    let (signer, readings) = (keys.signer, opened.manifest.readings);
+Ok(ManifestView { claims, signer, predecessor, source_statuses, readings, items, metadata })
 }

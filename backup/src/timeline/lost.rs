@@ -1,23 +1,78 @@
-//! Derives from a timeline which versions of items were deleted or overwritten. Backups are
-//! identified by their index in the timeline, newest first. Performs no I/O.
+//! Derives from a timeline when items existed, and which of their versions were deleted or overwritten.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::RangeInclusive;
 
-use backup::history::ItemChangeKind;
 use bundle::{Item, ItemKey};
-use source_kubernetes::ObjectFilter;
-use sources::history::{ItemVersionRun, Timeline};
 
-use crate::backup::compare::lifetime::{ItemRuns, is_live, lifetimes_with, run_at, was_read};
-use crate::backup::items::targets::vault_storage_folder;
+use super::{ItemVersionRun, Reason, Timeline};
+use crate::history::ItemChangeKind;
+use crate::items::secret_objects::helm_revision;
 
 /// Limits the chain of owners that is followed, which may have a cycle.
 const OWNER_DEPTH_MAX: usize = 4;
 
+/// The runs of one item, newest first.
+pub type ItemRuns<'t> = [ItemVersionRun<'t>];
+
+/// Returns the run that includes a backup, unless the item appeared only later.
+pub fn run_at<'a, 't>(runs: &'a ItemRuns<'t>, place: usize) -> Option<&'a ItemVersionRun<'t>> {
+    runs.get(runs.partition_point(|run| run.first < place))
+}
+
+/// The state of an item when a backup read its source.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum State<'t> {
+    Present(&'t Item),
+    /// It did not exist, or its deletion had begun.
+    Absent,
+    Unknown(Reason),
+}
+
+/// A period in which an item existed without interruption.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Lifetime {
+    pub first: usize,
+    pub last: usize,
+    /// The first backup that shows the deletion.
+    pub deleted: Option<usize>,
+}
+
+impl Timeline {
+    /// Returns whether the item exists in the backups of a run, and is not being deleted.
+    pub fn is_live(&self, run: &ItemVersionRun<'_>) -> bool {
+        run.change != ItemChangeKind::Deleted && !(self.rules.is_deleted)(run.item)
+    }
+
+    fn is_terminating(&self, run: &ItemVersionRun<'_>) -> bool {
+        run.change != ItemChangeKind::Deleted && !self.is_live(run)
+    }
+
+    fn is_unselected(&self, run: &ItemVersionRun<'_>) -> bool {
+        !self.unselected.is_empty() && self.unselected.contains(&(run.first, run.item.key.clone()))
+    }
+
+    /// Returns the state of an item in a backup, given its runs.
+    pub fn state<'t>(&self, runs: &ItemRuns<'t>, place: usize) -> State<'t> {
+        match (self.backups[place].unknown(runs[0].item), run_at(runs, place)) {
+            (Some(reason), _) => State::Unknown(reason),
+            (_, Some(run)) if self.is_live(run) => State::Present(run.item),
+            (_, Some(run)) if self.is_unselected(run) => State::Unknown(Reason::NotSelected),
+            _ => State::Absent,
+        }
+    }
+
+    /// Returns the first backup of a run that proves that the item was deleted.
+    pub fn first_proof(&self, run: &ItemVersionRun<'_>) -> Option<usize> {
+        let is_listed = run.change != ItemChangeKind::Deleted;
+        let would_list = |at: &usize| is_listed || self.backups[*at].was_read(&run.item.key.source);
+        (run.last..=run.first).rev().find(would_list).filter(|_| !self.is_unselected(run))
+    }
+}
+
 /// The current state of a lost item, according to the newest backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Aftermath {
+pub enum Aftermath {
     Missing,
     /// It has the lost version again.
     Same,
@@ -29,87 +84,75 @@ pub(super) enum Aftermath {
 
 /// The last version of an item before it was deleted or overwritten.
 #[derive(Debug, Clone)]
-pub(super) struct LostVersion<'t> {
-    pub(super) item: &'t Item,
+pub struct LostVersion<'t> {
+    pub item: &'t Item,
     /// The backups from which to take this version. `None` if its deletion began before all of them, or
     /// if undecrypted backups may have a later one.
-    pub(super) places: Option<RangeInclusive<usize>>,
+    pub places: Option<RangeInclusive<usize>>,
     /// The first backup that shows the loss.
-    pub(super) shown: usize,
+    pub shown: usize,
     /// The first backup that no longer lists a deleted item. Finalizers can delay that.
-    pub(super) gone: Option<usize>,
+    pub gone: Option<usize>,
     /// The version that overwrote it.
-    pub(super) successor: Option<&'t Item>,
-    pub(super) aftermath: Aftermath,
+    pub successor: Option<&'t Item>,
+    pub aftermath: Aftermath,
     /// The item's version in the newest backup that has it, with the index of that backup.
-    pub(super) current: Option<(usize, &'t Item)>,
+    pub current: Option<(usize, &'t Item)>,
     /// Whether later versions were passed over, because they were spoiled.
-    pub(super) precedes_spoiling: bool,
+    pub precedes_spoiling: bool,
+}
+
+impl LostVersion<'_> {
+    /// Returns whether the item has had this version again.
+    pub const fn is_back(&self) -> bool {
+        matches!(self.aftermath, Aftermath::Same | Aftermath::Edited)
+    }
 }
 
 /// The versions of all items in a timeline.
-pub(super) struct ItemHistories<'t> {
-    timeline: &'t Timeline,
-    runs: BTreeMap<&'t ItemKey, Vec<ItemVersionRun<'t>>>,
+pub struct ItemHistories<'t> {
+    pub timeline: &'t Timeline,
+    pub runs: BTreeMap<&'t ItemKey, Vec<ItemVersionRun<'t>>>,
     /// The paths of each object's owners, as far as they are known.
     pub(super) owners: HashMap<&'t ItemKey, Vec<Vec<u8>>>,
     /// Whether the items of a source that is no longer configured count as deleted.
-    counts_dropped_sources: bool,
+    pub counts_dropped_sources: bool,
 }
 
 impl<'t> ItemHistories<'t> {
-    pub(super) fn new(timeline: &'t Timeline, counts_dropped_sources: bool) -> Self {
+    pub fn new(timeline: &'t Timeline) -> Self {
         let runs = timeline.version_runs();
-        Self { timeline, runs, owners: HashMap::new(), counts_dropped_sources }
+        Self { timeline, runs, owners: HashMap::new(), counts_dropped_sources: false }
     }
 
     /// Returns whether any object was ever terminating.
     pub(super) fn has_terminating(&self) -> bool {
-        self.runs
-            .values()
-            .flatten()
-            .any(|run| sources::kind_of_object(run.item).is_some() && is_terminating(run))
+        let is_object = |item| (self.timeline.rules.kind_of_object)(item).is_some();
+        self.runs.values().flatten().any(|it| is_object(it.item) && self.timeline.is_terminating(it))
     }
 
-    /// Removes and returns the versions of the Consul keys in which a Vault stores its data.
-    pub(super) fn extract_vault_storage(
-        &self,
-        versions: &mut Vec<LostVersion<'t>>,
-    ) -> Vec<LostVersion<'t>> {
-        let folders =
-            Vec::from_iter(self.runs.iter().filter_map(|(key, runs)| {
-                Some((&key.source, vault_storage_folder(runs[0].item)?))
-            }));
-        let is_stored = |key: &ItemKey| {
-            folders.iter().any(|it| *it.0 == key.source && key.path.starts_with(it.1))
-        };
-        versions.extract_if(.., |it| is_stored(&it.item.key)).collect()
+    /// Returns whether an object comes and goes in normal operation, as a Job does.
+    pub fn is_transient(&self, item: &Item) -> bool {
+        let kind = (self.timeline.rules.kind_of_object)(item);
+        kind.is_some_and(|it| (it.loss.comparison)(item).is_none())
+            && helm_revision(&item.key.path).is_none()
     }
 
     /// Returns whether an item is a Helm record, and the newest backup has a later one of its release.
-    pub(super) fn has_later_revision(&self, item: &Item) -> bool {
-        let split = |key: &ItemKey| -> Option<(ItemKey, u64)> {
-            let (release, revision) = str::from_utf8(&key.path).ok()?.rsplit_once(".v")?;
-            Some((
-                ItemKey { source: key.source.clone(), path: release.into() },
-                revision.parse().ok()?,
-            ))
-        };
-        let record = ObjectFilter::helm_release_of(item).and_then(|_| split(&item.key));
-        record.is_some_and(|(release, revision)| {
-            let following = self.runs.range::<&ItemKey, _>(&release..);
-            following.take_while(|(key, _)| key.path.starts_with(&release.path)).any(
-                |(key, runs)| {
-                    split(key).is_some_and(|it| it.0 == release && it.1 > revision)
-                        && is_live(&self.live_runs(runs)[0])
-                },
-            )
+    pub fn has_later_revision(&self, item: &Item) -> bool {
+        let Some((name, revision)) = helm_revision(&item.key.path) else { return false };
+        let mut release = item.key.clone();
+        release.path.truncate(release.path.len().saturating_sub(revision.to_string().len()));
+        let following = self.runs.range::<&ItemKey, _>(&release..);
+        following.take_while(|(key, _)| key.path.starts_with(&release.path)).any(|(key, runs)| {
+            helm_revision(&key.path).is_some_and(|it| it.0 == name && it.1 > revision)
+                && self.timeline.is_live(&self.live_runs(runs)[0])
         })
     }
 
     /// Returns the backups in which an object's namespace, CRD or owner was terminating.
     fn doomed(&self, item: &Item, depth: usize) -> Vec<RangeInclusive<usize>> {
-        let Some(kind) = sources::kind_of_object(item).filter(|_| depth < OWNER_DEPTH_MAX) else {
+        let Some(kind) = (self.timeline.rules.kind_of_object)(item).filter(|_| depth < OWNER_DEPTH_MAX) else {
             return Vec::new();
         };
         let owners = self.owners.get(&item.key).into_iter().flatten().cloned();
@@ -120,7 +163,7 @@ impl<'t> ItemHistories<'t> {
                 continue;
             };
             places.extend(
-                runs.iter().filter(|run| is_terminating(run)).map(|run| run.last..=run.first),
+                runs.iter().filter(|run| self.timeline.is_terminating(run)).map(|run| run.last..=run.first),
             );
             places.extend(self.doomed(runs[0].item, depth + 1));
         }
@@ -128,7 +171,7 @@ impl<'t> ItemHistories<'t> {
     }
 
     /// Returns an item's runs, in which it counts as deleted for as long as it is doomed.
-    fn live_runs(&self, runs: &ItemRuns<'t>) -> Vec<ItemVersionRun<'t>> {
+    pub fn live_runs(&self, runs: &ItemRuns<'t>) -> Vec<ItemVersionRun<'t>> {
         let (doomed, mut split) = (self.doomed(runs[0].item, 0), Vec::new());
         for run in runs {
             let cuts = doomed.iter().flat_map(|places| [*places.start(), places.end() + 1]);
@@ -147,7 +190,7 @@ impl<'t> ItemHistories<'t> {
     /// Returns the oldest backup of a version in which its cluster and namespace are the same as in its
     /// newest. In the backups before, it may belong to another cluster or owner, or be hidden.
     fn first_in_same_setting(&self, run: &ItemVersionRun<'t>) -> usize {
-        let Some(kind) = sources::kind_of_object(run.item) else {
+        let Some(kind) = (self.timeline.rules.kind_of_object)(run.item) else {
             let is_last_listed = |at: &usize| self.timeline.backups[at + 1].hides(run.item);
             return (run.last..run.first).find(is_last_listed).unwrap_or(run.first);
         };
@@ -158,19 +201,36 @@ impl<'t> ItemHistories<'t> {
             .fold(run.first, |first, it| first.min(it.first))
     }
 
-    fn would_list(&self, place: usize, item: &Item) -> bool {
-        let source = item.key.source.as_str();
-        let is_dropped = self.timeline.backups[place].source_status(source).is_none();
-        was_read(self.timeline, place, source) || is_dropped && self.counts_dropped_sources
+    /// Returns the lifetimes of an item, oldest first, given its [live runs](Self::live_runs).
+    pub fn lifetimes(&self, runs: &ItemRuns<'t>) -> Vec<Lifetime> {
+        let (timeline, mut all) = (self.timeline, Vec::<Lifetime>::new());
+        for run in runs.iter().rev() {
+            let (is_live, is_first) = (timeline.is_live(run), all.is_empty());
+            match all.last_mut().filter(|open| open.deleted.is_none()) {
+                Some(open) if is_live => open.last = run.last,
+                Some(open) => {
+                    let status = timeline.backups[run.first].source_status(&run.item.key.source);
+                    let is_dropped = self.counts_dropped_sources && status.is_none();
+                    open.deleted = is_dropped.then_some(run.first).or(timeline.first_proof(run));
+                }
+                None if is_live || is_first => {
+                    let deleted = (!is_live).then_some(run.first);
+                    all.push(Lifetime { first: run.first, last: run.last, deleted });
+                }
+                None => {}
+            }
+        }
+        all
     }
 
     /// Returns every deletion of the `wanted` items and every change of their content.
     /// Each item's are oldest first.
-    pub(super) fn lost_versions(&self, wanted: &dyn Fn(&Item) -> bool) -> Vec<LostVersion<'t>> {
-        let mut all = Vec::new();
-        for listed in self.runs.values().filter(|runs| wanted(runs[0].item)) {
+    pub fn lost_versions(&self, wanted: &dyn Fn(&Item) -> bool) -> Vec<LostVersion<'t>> {
+        let (timeline, mut all) = (self.timeline, Vec::new());
+let is_live = |run: &ItemVersionRun<'_>| timeline.is_live(run);
+for listed in self.runs.values().filter(|runs| wanted(runs[0].item)) {
             let runs = self.live_runs(listed);
-            let lifetimes = lifetimes_with(&runs, |place, item| self.would_list(place, item));
+            let lifetimes = self.lifetimes(&runs);
             // The versions of the item since it last appeared, newest first.
             let is_present = lifetimes.last().is_some_and(|it| it.deleted.is_none());
             let since = lifetimes.iter().rev().find_map(|it| it.deleted).unwrap_or(usize::MAX);
@@ -186,10 +246,13 @@ impl<'t> ItemHistories<'t> {
                     Some(false) => Aftermath::Different,
                 };
                 // The backup that shows a secret as soft-deleted also has its last value.
-                let is_soft_deleted = run_at(listed, shown).is_some_and(is_terminating);
+                let is_soft_deleted = run_at(listed, shown).is_some_and(|it| timeline.is_terminating(it));
                 let is_known = is_live(run)
                     && (is_soft_deleted || self.timeline.undecrypted_after(run).is_none());
-                let places = is_known.then(|| run.last..=self.first_in_same_setting(run));
+                // Prefer the backups that read the item to those that carried it over.
+                let first = self.first_in_same_setting(run);
+                let is_read = |at: &usize| timeline.backups[*at].unknown(run.item).is_none();
+                let places = is_known.then(|| (run.last..=first).find(is_read).unwrap_or(run.last)..=first);
                 LostVersion {
                     item: run.item,
                     places,
@@ -222,12 +285,8 @@ impl<'t> ItemHistories<'t> {
     }
 }
 
-fn is_terminating(run: &ItemVersionRun<'_>) -> bool {
-    run.change != ItemChangeKind::Deleted && !is_live(run)
-}
-
 /// Assigns the versions to as few backups as possible. Returns the newest backup first.
-pub(super) fn cover<'t>(versions: &[LostVersion<'t>]) -> Vec<(usize, Vec<&'t Item>)> {
+pub fn cover<'t>(versions: &[LostVersion<'t>]) -> Vec<(usize, Vec<&'t Item>)> {
     let mut versions: Vec<_> =
         versions.iter().filter_map(|it| Some((it.places.as_ref()?, it.item))).collect();
     versions.sort_by_key(|(places, _)| std::cmp::Reverse(*places.start()));

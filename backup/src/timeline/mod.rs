@@ -1,18 +1,49 @@
-//! Builds a timeline of item changes from a cluster's backups. Backups may be missing anywhere in
-//! the sequence. Performs no I/O.
+//! A cluster's timeline, which answers every question of the form "which backup?". It knows the versions of
+//! each item, and when each source was read. Backups may be missing anywhere in the sequence, and are
+//! identified by their index, newest first. Only the `load` submodule performs I/O.
 
-use std::collections::{BTreeMap, HashMap};
+mod events;
+mod load;
+mod lost;
+mod readings;
+
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use backup::history::item_comparison::have_same_keys;
-use backup::history::items::find;
-use backup::history::{BackupItems, HistoryItemFilter, ItemChangeKind, ItemPair, LayeredItems};
-use backup::store::BackupInfo;
-use bundle::{Completeness, Item, ItemKey, SourceMetadata, SourceStatus};
-use proto_types::{BundleId, LogTime};
+use bundle::{Completeness, Item, ItemKey, ItemKind, SourceMetadata, SourceReading, SourceStatus};
+use proto_types::{BundleId, LogTime, Sequence};
 
-use super::{context_items, is_snapshot_entry, undecrypted_sources};
+pub use self::events::{BeforeDeletion, Event, PAUSE_MILLIS, namespace_name};
+pub use self::load::{LostItems, Selection, SelectionPart, read};
+pub use self::lost::{
+    Aftermath, ItemHistories, ItemRuns, Lifetime, LostVersion, State, cover, run_at,
+};
+pub use self::readings::{Basis, GAP_MILLIS_DEFAULT, Gap, OtherVersion, Reading, Reason};
+use crate::history::item_comparison::have_same_keys;
+use crate::history::items::find;
+use crate::history::{BackupItems, HistoryItemFilter, ItemChangeKind, ItemPair, LayeredItems};
+use crate::source::SourceKind;
+use crate::store::BackupInfo;
+
+/// What the timeline needs to know about the kinds of sources, which a manifest does not name.
+pub struct ItemRules {
+    /// The kind of source that an API object comes from.
+    pub kind_of_object: fn(&Item) -> Option<&'static SourceKind>,
+    /// Whether a listed item is terminating or soft-deleted.
+    pub is_deleted: fn(&Item) -> bool,
+    /// Whether the agent could not decrypt the snapshot of this source, and so lists nothing inside it.
+    pub is_undecrypted: fn(&LayeredItems, &str) -> bool,
+    /// The other items that are needed to render these changes, sorted.
+    pub context_items: fn(&[ItemPair], &LayeredItems) -> Vec<Item>,
+    /// The paths of the objects that an incomplete source could not list, according to its metadata.
+    pub unlisted: fn(&[u8], Vec<&[u8]>) -> Vec<Vec<u8>>,
+}
+
+/// Returns whether an item describes something inside a snapshot.
+fn is_snapshot_entry(item: &Item) -> bool {
+    item.kind == ItemKind::Record && !item.key.path.is_empty()
+}
 
 /// A backup's metadata, without its items.
 #[derive(Debug, Clone)]
@@ -22,8 +53,11 @@ pub struct BackupMetadata {
     /// The status of each source, according to the manifest.
     pub source_statuses: Vec<SourceStatus>,
     predecessor: Option<BundleId>,
-    /// The result of [`undecrypted_sources`].
+    /// The sources whose snapshots the agent could not decrypt.
     undecrypted: Vec<String>,
+    readings: Vec<SourceReading>,
+    /// Whether the manifest is of an older release, so that `readings` are derived.
+    is_derived: bool,
 }
 
 impl BackupMetadata {
@@ -92,6 +126,11 @@ pub struct Timeline {
     pub steps: Vec<TimelineStep>,
     /// The metadata of the sources, each time that it changed, newest first.
     pub metadata: Vec<Arc<SourceMetadata>>,
+    /// The backups that exist, but could not be read.
+    pub unreadable: Vec<Sequence>,
+    pub rules: &'static ItemRules,
+    /// The objects that a backup lacks because the agent no longer selects them, with its index.
+    unselected: HashSet<(usize, ItemKey)>,
     oldest: LayeredItems,
     /// For each source that is undecrypted in the oldest backup, the first backup that lists its items.
     listed_later: BTreeMap<String, (usize, LayeredItems)>,
@@ -100,8 +139,11 @@ pub struct Timeline {
 
 impl Timeline {
     /// Creates an empty timeline.
-    pub fn new(wanted: HistoryItemFilter) -> Self {
-        Self {
+    pub fn new(wanted: HistoryItemFilter, rules: &'static ItemRules) -> Self {
+Self {
+rules,
+unreadable: Vec::new(),
+unselected: HashSet::new(),
             backups: Vec::new(),
             steps: Vec::new(),
             metadata: Vec::new(),
@@ -112,19 +154,20 @@ impl Timeline {
     }
 
     /// Adds a backup that is older than all added so far.
-    pub fn add_older(
-        &mut self,
-        BackupItems { info, items, source_statuses, predecessor, metadata }: BackupItems,
-    ) {
-        if self.metadata.last() != Some(&metadata) {
+    pub fn add_older(&mut self, backup: BackupItems) {
+        self.backups.push(BackupMetadata::of(&backup, self.rules));
+        let BackupItems { items, metadata, .. } = backup;
+        let has_other_metadata = self.metadata.last() != Some(&metadata);
+        if has_other_metadata {
             self.metadata.push(metadata);
         }
-        let undecrypted = undecrypted_sources(&source_statuses, &items);
-        self.backups.push(BackupMetadata { info, source_statuses, predecessor, undecrypted });
         let newer_items = std::mem::replace(&mut self.oldest, items);
         let [.., newer, older] = &self.backups[..] else { return };
         let place = self.backups.len() - 2;
         let step = self.step_to(place, &newer_items, |item| !newer.hides(item));
+        if let Some(step) = step.as_ref().filter(|_| has_other_metadata) {
+            self.unselected.extend(self.unselected_in(step));
+        }
         self.steps.extend(step);
         for source in older.undecrypted.iter().filter(|it| !newer.undecrypted.contains(it)) {
             self.listed_later.insert(source.clone(), (place, newer_items.clone()));
@@ -139,6 +182,35 @@ impl Timeline {
                 self.steps.insert(self.steps.partition_point(|it| it.newer <= place), step);
             }
         }
+    }
+
+    /// Returns the objects that disappear in the oldest step because its newer backup selects others.
+    fn unselected_in(&self, step: &TimelineStep) -> Vec<(usize, ItemKey)> {
+        let [.., newer, older] = &self.metadata[..] else { return Vec::new() };
+        let mut found = Vec::new();
+        for pairs in step.pairs.chunk_by(|a, b| a.item.key.source == b.item.key.source) {
+            let kind = pairs.iter().find_map(|it| (self.rules.kind_of_object)(&it.item));
+            let [new, old] = [newer, older].map(|it| it.get(&pairs[0].item.key.source));
+            if let (Some(rules), Some(new), Some(old)) = (kind.and_then(|it| it.loss.objects), new, old)
+                && (rules.selection)(new) != (rules.selection)(old)
+            {
+                let selects = (rules.selects)(new);
+                let removed = pairs.iter().filter(|it| it.change == ItemChangeKind::Deleted);
+                let keys = removed.map(|it| &it.item.key).filter(|key| !selects(&key.path));
+                found.extend(keys.map(|key| (step.newer, key.clone())));
+            }
+        }
+        found
+    }
+
+    /// Returns the commit time of a backup.
+    pub fn time(&self, place: usize) -> LogTime {
+        self.backups[place].info.committed_ms
+    }
+
+    /// Returns the index of a backup.
+    pub fn place_of(&self, sequence: Sequence) -> Option<usize> {
+        self.backups.binary_search_by(|it| sequence.cmp(&it.info.sequence)).ok()
     }
 
     /// Returns the changes of the `compared` items from the oldest backup to a newer one, if it has any.
@@ -156,7 +228,7 @@ impl Timeline {
             candidates.filter_map(|both| ItemPair::of(both, has_same_keys, &wanted)),
         );
         (!pairs.is_empty()).then(|| {
-            let beside = [&self.oldest, items].map(|of| context_items(&pairs, |key| of.get(key)));
+            let beside = [&self.oldest, items].map(|of| (self.rules.context_items)(&pairs, of));
             TimelineStep { newer, older, pairs, beside }
         })
     }

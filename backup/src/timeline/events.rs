@@ -1,0 +1,191 @@
+//! Groups deletions into events, and finds the backup before the latest one that matters.
+
+use std::cmp::Reverse;
+use std::collections::HashSet;
+
+use bundle::{Item, ItemKey, ItemKind};
+use proto_types::LogTime;
+
+use super::{Aftermath, ItemHistories, LostVersion, Timeline, run_at};
+use crate::items::secret_objects::helm_revision;
+use crate::source::loss::{Comparison, ObjectRole};
+use crate::source::loss_scope::NAMESPACE_KIND;
+
+/// Deletions that are further apart are separate events.
+pub const PAUSE_MILLIS: u64 = 5 * 60_000;
+/// An object that was spoiled this shortly before its deletion was already being deleted.
+pub(super) const SPOILED_MILLIS: u64 = 30 * 60_000;
+/// Items that have existed again for this long, in any version, no longer count as deleted.
+const RECREATED_MILLIS: u64 = 7 * 24 * 3_600_000;
+/// An event with this many items is a teardown.
+const TEARDOWN_ITEMS: usize = 5;
+
+/// Returns the name of an item that is a Kubernetes Namespace.
+pub fn namespace_name(item: &Item) -> Option<&str> {
+    let path = str::from_utf8(&item.key.path).ok().filter(|_| item.kind == ItemKind::Object)?;
+    path.strip_prefix(NAMESPACE_KIND)?.strip_prefix('/')
+}
+
+/// The deletion of a namespace with its contents, or other deletions in one source that followed each
+/// other closely.
+#[derive(Debug, Clone)]
+pub struct Event<'t> {
+    /// The deleted versions, oldest first. Never empty.
+    pub versions: Vec<LostVersion<'t>>,
+    pub namespace: Option<&'t Item>,
+    /// The period in which the backups that show the event were committed. That of a namespace depends only
+    /// on the Namespace, so that it is the same for every selection.
+    pub since: LogTime,
+    pub until: LogTime,
+}
+
+impl<'t> Event<'t> {
+    /// Returns the items, each once.
+    pub fn items(&self) -> Vec<&'t Item> {
+        let mut seen = HashSet::new();
+        self.versions.iter().map(|it| it.item).filter(|it| seen.insert(&it.key)).collect()
+    }
+
+    /// Returns the last backup before the event, unless it began before the oldest one.
+    pub fn before(&self, timeline: &Timeline) -> Option<usize> {
+        let place = |it: &LostVersion<'_>| {
+            let place = *it.places.as_ref()?.start();
+            let is_stale = self.since.millis_since(timeline.time(place - 1)) > SPOILED_MILLIS;
+            Some(if it.precedes_spoiling && is_stale { it.shown + 1 } else { place })
+        };
+        self.versions.iter().filter_map(place).max()
+    }
+
+    /// Returns whether a namespace, a CRD or several items are still missing after the event.
+    pub fn is_teardown(&self, timeline: &Timeline) -> bool {
+        let is_container = |item: &Item| {
+            let rules = (timeline.rules.kind_of_object)(item).and_then(|it| it.loss.objects);
+            rules.and_then(|it| (it.role)(&item.key.path))
+                == Some(ObjectRole::Container)
+        };
+        let mut missing = self.versions.iter().filter(|it| it.aftermath == Aftermath::Missing);
+        missing.clone().count() >= TEARDOWN_ITEMS || missing.any(|it| is_container(it.item))
+    }
+
+    /// Returns whether the event remains to be reversed.
+    fn is_open(&self, timeline: &Timeline) -> bool {
+        let missing = self.versions.iter().filter(|it| it.aftermath == Aftermath::Missing);
+        let is_recent = timeline.time(0).millis_since(self.until) <= RECREATED_MILLIS;
+        2 * missing.count() >= self.versions.len()
+            || is_recent && self.versions.iter().any(|it| !it.is_back())
+    }
+}
+
+/// The result of a search for the state before a deletion.
+#[derive(Debug)]
+pub struct BeforeDeletion<'t> {
+    /// The backup to restore, unless the deletion began before all that can be used.
+    pub place: Option<usize>,
+    pub event: Event<'t>,
+    /// The index of the part of the selection that was deleted.
+    pub part: usize,
+    /// The other deletions that remain to be reversed, and whose versions that backup lacks. Newest first.
+    pub others: Vec<Event<'t>>,
+}
+
+impl<'t> ItemHistories<'t> {
+    /// Groups the deletions among `versions`, newest first. Directories are left out.
+    pub fn events<'v>(&self, versions: impl IntoIterator<Item = &'v LostVersion<'t>>) -> Vec<Event<'t>>
+    where
+        't: 'v,
+    {
+        let time = |it: &LostVersion<'_>| self.timeline.time(it.shown);
+        let is_deletion = |it: &&LostVersion<'_>| it.successor.is_none() && it.item.kind != ItemKind::Directory;
+        let mut rest = Vec::from_iter(versions.into_iter().filter(is_deletion).cloned());
+        rest.sort_by_key(|it| (&it.item.key.source, Reverse(it.shown)));
+        let namespaces = rest.iter().filter(|it| namespace_name(it.item).is_some());
+        let mut events = Vec::new();
+        for (namespace, until) in Vec::from_iter(namespaces.map(|it| (it.item, time(it)))) {
+            let since = until.minus_millis(PAUSE_MILLIS);
+            let is_inside = |it: &mut LostVersion<'_>| {
+                (since..=until).contains(&time(it)) && self.is_in_namespace(it.item, namespace)
+            };
+            let versions = Vec::from_iter(rest.extract_if(.., is_inside));
+            events.push(Event { versions, namespace: Some(namespace), since, until });
+        }
+        let is_close = |a: &LostVersion<'_>, b: &LostVersion<'_>| {
+            a.item.key.source == b.item.key.source && time(b).millis_since(time(a)) <= PAUSE_MILLIS
+        };
+        events.extend(rest.chunk_by(is_close).map(|versions| Event {
+            versions: versions.to_vec(),
+            namespace: None,
+            since: time(&versions[0]),
+            until: time(&versions[versions.len() - 1]),
+        }));
+        events.sort_by_key(|it| Reverse((it.until, it.namespace.is_some())));
+        events
+    }
+
+    /// Returns whether an item is this Namespace, or an object in it.
+    pub fn is_in_namespace(&self, item: &Item, namespace: &Item) -> bool {
+        let kind = (self.timeline.rules.kind_of_object)(item);
+        item.key.source == namespace.key.source
+            && kind.is_some_and(|it| (it.loss.place)(&item.key.path).namespace() == namespace_name(namespace))
+    }
+
+    /// Finds the latest event that removed a namespace, or half of one of the `parts` of a selection. Returns
+    /// `None` if there is none, or it has been reversed. If several parts were deleted, the backup precedes
+    /// all of those events. `is_in` tells whether a version belongs to a part.
+    pub fn before_deletion(
+        &self,
+        versions: &[LostVersion<'t>],
+        parts: usize,
+        is_in: &dyn Fn(&Item, usize) -> bool,
+    ) -> Option<BeforeDeletion<'t>> {
+        let timeline = self.timeline;
+        let (mut latest, mut open) = (Vec::new(), Vec::new());
+        for part in 0..parts {
+            // Helm's records and Jobs say little about the size of a selection.
+            let counts = |item: &Item| {
+                item.kind != ItemKind::Directory
+                    && !self.is_transient(item)
+                    && helm_revision(&item.key.path).is_none()
+            };
+            let own = self.runs.values().filter(|runs| runs.iter().any(|it| is_in(it.item, part)));
+            let own = Vec::from_iter(own.filter(|it| counts(it[0].item)).map(|it| self.live_runs(it)));
+            let removes_half = |event: &Event<'t>| {
+                let runs = own.iter().filter_map(|runs| run_at(runs, event.versions[0].shown + 1));
+                let size = runs.filter(|it| timeline.is_live(it) && is_in(it.item, part)).count();
+                2 * event.items().into_iter().filter(|it| counts(it)).count() >= size
+            };
+            let mut events = self.events(versions.iter().filter(|it| is_in(it.item, part)));
+            events.retain(|it| it.namespace.is_some() || removes_half(it));
+            latest.extend(events.first().filter(|it| it.is_open(timeline)).map(|it| (part, it.clone())));
+            open.extend(events.into_iter().filter(|it| it.is_open(timeline)));
+        }
+        // A part that exists again does not justify an older version of a part that is missing.
+        let is_missing = |event: &Event<'_>| event.versions.iter().any(|it| it.aftermath == Aftermath::Missing);
+        let (part, event) = latest.into_iter().max_by_key(|it| (is_missing(&it.1), it.1.before(timeline)))?;
+        let place = event.before(timeline);
+        let is_lacking = |it: &LostVersion<'_>| {
+            let kept = place.and_then(|place| run_at(&self.runs[&it.item.key], place));
+            !it.is_back() && !kept.is_some_and(|run| timeline.is_live(run) && run.item.same_value(it.item))
+        };
+        open.retain(|it| it.until != event.until && it.versions.iter().any(is_lacking));
+        open.sort_by_key(|it| Reverse(it.until));
+        Some(BeforeDeletion { place, event, part, others: open })
+    }
+
+    /// Returns the latest deletion or change of an event's items after they were recreated.
+    pub fn later_loss<'v>(
+        &self,
+        event: &Event<'t>,
+        versions: &'v [LostVersion<'t>],
+    ) -> Option<&'v LostVersion<'t>> {
+        let keys: HashSet<&ItemKey> = event.versions.iter().map(|it| &it.item.key).collect();
+        // Controllers rewrite most kinds of objects.
+        let has_data = |item: &Item| {
+            let kind = (self.timeline.rules.kind_of_object)(item);
+            let comparison = kind.map(|it| (it.loss.comparison)(item));
+            matches!(comparison, None | Some(Some(Comparison::Document(_))))
+        };
+        let later = versions.iter().filter(|it| self.timeline.time(it.shown) > event.until);
+        let later = later.filter(|it| it.successor.is_none() || has_data(it.item));
+        later.filter(|it| keys.contains(&it.item.key)).min_by_key(|it| it.shown)
+    }
+}

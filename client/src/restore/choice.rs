@@ -1,0 +1,121 @@
+//! The commands that a restore offers when the user has to choose, or when it finds nothing.
+
+use backup::store::BackupInfo;
+use backup::text::escape::plain;
+use backup::timeline::{Event, Timeline};
+use proto_types::Code;
+use serde::Serialize;
+
+use super::selection::before_deletion::has_selection;
+use super::when::{describe_event, item_flags};
+use super::{DeletionWindow, RestoreContext, When};
+use crate::backup::items::targets::target_args;
+use crate::command_line::CommandLine;
+use crate::{Error, datetime, shell};
+
+/// Why a restore offers a command.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum ChoiceReason {
+    /// The command reverses one deletion, or reads a backup that has the selection.
+    Deletion,
+    /// An item may have had another version at the requested time.
+    Gap,
+    /// The newest backup follows a loss or a teardown.
+    Loss,
+    /// The restore would give access back.
+    GrantsAccess,
+}
+
+/// One way to continue a restore.
+#[derive(Debug, Clone, Serialize)]
+#[non_exhaustive]
+pub struct Choice {
+    #[serde(skip)]
+    pub reason: ChoiceReason,
+    /// The backup that the command reads, or the newest of them.
+    pub point: String,
+    /// The object of the verb "restore".
+    pub description: String,
+    pub command: String,
+    /// The words of the command, without the program's name.
+    #[serde(skip)]
+    pub args: Vec<String>,
+}
+
+impl Choice {
+    pub(super) fn new(reason: ChoiceReason, backup: &BackupInfo, description: &str, command: CommandLine) -> Self {
+        let (point, description) = (backup.id().to_string(), plain(description));
+        Self { reason, point, description, command: plain(&command.to_string()), args: command.into_words() }
+    }
+
+    /// Returns the advice, with the command on a line of its own.
+    pub fn instruction(&self) -> String {
+        format!("to restore {}, run:\n    {}", self.description, self.command)
+    }
+}
+
+/// Returns the error of a restore that has written nothing, because the user has to choose.
+pub(super) fn needed(problem: &str, choices: Vec<Choice>) -> Error {
+    Error::new(Code::ChoiceNeeded, format!("nothing was restored: {}", plain(problem))).with_choices(choices)
+}
+
+impl RestoreContext<'_> {
+    /// Returns the user's command without its choice of versions, and without the consent given for those.
+    fn bare_command(&self) -> CommandLine {
+        let words = shell::without_deletions(self.observer.command().into_words());
+        let flags = ["--at", "--backup", "--allow-gap"];
+        DeletionWindow::remove_from(flags.into_iter().fold(CommandLine::new(words), CommandLine::without))
+    }
+
+    /// Returns the command that repeats this restore with the backup `id`.
+    pub(super) fn backup_command(&self, id: &str) -> CommandLine {
+        self.bare_command().with(&["--backup", id])
+    }
+
+    /// Returns the command that repeats this restore with the arguments of a [`DeletionWindow`].
+    pub(super) fn window_command(&self, args: Vec<String>) -> CommandLine {
+        let line = match self.request.when {
+            When::Deleted(_) | When::Loss(_) => DeletionWindow::remove_from(self.observer.command()).without("--backup"),
+            When::Location | When::BeforeDeletion => self.bare_command().without_switch("--partial"),
+        };
+        line.with_first(args)
+    }
+
+    /// Offers to repeat this restore with a backup. `what` follows its ID and time.
+    pub(super) fn backup_choice(&self, reason: ChoiceReason, backup: &BackupInfo, what: &str) -> Choice {
+        let (id, time) = (backup.id(), datetime::local(backup.committed_ms, self.session.time_zone()));
+        Choice::new(reason, backup, &format!("{id} of {time}, {what}"), self.backup_command(&id.to_string()))
+    }
+
+    /// Offers to reverse each event, within the user's selection. Events whose items have no usable version
+    /// are left out.
+    pub(super) fn event_choices(&self, timeline: &Timeline, events: &[Event<'_>]) -> Vec<Choice> {
+        let choice = |event: &Event<'_>| {
+            let before = &timeline.backups[event.before(timeline)?].info;
+            let (item, request) = (event.versions[0].item, &self.request);
+            let mut args = DeletionWindow::of(event).to_args(&before.cluster_name);
+            let is_narrow = has_selection(request) && request.source.is_none()
+                || !request.include.is_empty()
+                || !request.objects.names.is_empty();
+            let flags = if is_narrow { Vec::new() } else { item_flags(timeline, event) };
+            // The window may also have the deletion of a namespace, which is an event of its own.
+            let others = events.iter().filter(|it| it.since <= event.until && event.since <= it.until);
+            let others = others.filter(|_| flags.is_empty() && event.namespace.is_none());
+            for name in others.filter_map(|it| backup::timeline::namespace_name(it.namespace?)) {
+                let patterns = [format!("/*/*/{name}/*"), format!("core/Namespace/{name}")];
+                args.extend(patterns.into_iter().flat_map(|it| ["--exclude".to_owned(), it]));
+            }
+            args.extend(flags);
+            if request.is_target_implied {
+                let target = target_args(item, before, false);
+                let skipped = if request.source.is_some() && target[0] == "--source" { 2 } else { 0 };
+                args.extend(target.into_iter().skip(skipped));
+            }
+            let description = describe_event(timeline, event, self.session.time_zone());
+            Some(Choice::new(ChoiceReason::Deletion, before, &description, self.window_command(args)))
+        };
+        events.iter().filter_map(choice).collect()
+    }
+}
