@@ -51,7 +51,7 @@ impl ErrorExt for Error {
                 // A full help page is printed without the `help:` label.
                 Some(remedy) if remedy.starts_with('\n') => format!("{first}{remedy}"),
                 // Advice has one alternative on each line, and its commands are indented.
-                Some(remedy) if !self.reasons().is_empty() => first + &help_lines(remedy),
+                Some(remedy) if !self.reasons().is_empty() || !self.choices().is_empty() => first + &help_lines(remedy),
                 Some(remedy) => format!("{first}  help: {remedy}\n"),
                 None => first,
             },
@@ -64,6 +64,12 @@ impl ErrorExt for Error {
                 if !self.reasons().is_empty() {
                     error["reasons"] =
                         self.reasons().iter().map(|reason| reason.as_str()).collect();
+                }
+                if let Some(first) = self.choices().first() {
+                    error["choices"] = json!(self.choices());
+                    if code == proto_types::Code::ChoiceNeeded {
+                        error["reasons"] = json!([first.reason]);
+                    }
                 }
                 if let Some(writes) = self.writes() {
                     error["writes"] = json!(writes);

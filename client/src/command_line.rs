@@ -34,6 +34,18 @@ impl CommandLine {
         self
     }
 
+    /// Inserts the first arguments of `restore`.
+    #[must_use]
+    pub fn with_first(mut self, words: Vec<String>) -> Self {
+        let at = self.words.iter().position(|word| word == "restore").map_or(0, |it| it + 1);
+        self.words.splice(at..at, words);
+        self
+    }
+
+    pub(crate) fn into_words(self) -> Vec<String> {
+        self.words
+    }
+
     /// Removes a flag that takes no value.
     #[must_use]
     pub fn without_switch(mut self, flag: &str) -> Self {

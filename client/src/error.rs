@@ -14,6 +14,7 @@ use proto_types::Code;
 use source_neuvector::FileError;
 
 use crate::command_line::{CommandLine, Program};
+use crate::restore::Choice;
 
 /// The result of a client operation.
 pub type Result<T> = std::result::Result<T, Error>;
@@ -37,6 +38,7 @@ pub struct Error {
     cancelled: bool,
     writes: Option<Box<RestoreWrites>>,
     advice: Option<Box<RenderedAdvice>>,
+choices: Option<Box<[Choice]>>,
 }
 
 #[derive(Debug, Clone)]
@@ -67,7 +69,8 @@ impl Error {
             cancelled: false,
             writes: None,
             advice: None,
-        }
+choices: None,
+}
     }
 
     /// Converts another crate's error, keeping the details of the API error that caused it.
@@ -184,6 +187,28 @@ impl Error {
     fn append_remedy(mut self, separator: &str, more: &str) -> Self {
         let first = self.remedy.take().or_else(|| default_remedy(self.code()).map(str::to_owned));
         self.remedy = Some(first.map(|first| first + separator).unwrap_or_default() + more);
+        self
+    }
+
+    /// Adds the commands that the user can choose from to the remedy.
+    pub(crate) fn with_choices(self, choices: Vec<Choice>) -> Self {
+        let Some(first) = choices.first() else { return self };
+        let error = self.with_detail(detail::SUGGESTED_BACKUP, &first.point);
+        let error = choices.iter().fold(error, |error, it| error.and_command(&it.instruction()));
+        Self { choices: Some(choices.into()), ..error }
+    }
+
+    /// Returns the commands that a restore offers in place of the one that failed.
+    pub fn choices(&self) -> &[Choice] {
+        self.choices.as_deref().unwrap_or_default()
+    }
+
+    /// Removes the choices and their commands, for a reader that presents them in its own way.
+    #[must_use]
+    pub fn without_choices(mut self) -> Self {
+        let choices = self.choices.take().unwrap_or_default();
+        let remove = |text: String| choices.iter().fold(text, |text, it| text.replace(&it.instruction(), ""));
+        self.remedy = self.remedy.map(|it| remove(it).trim_end().to_owned()).filter(|it| !it.is_empty());
         self
     }
 

@@ -141,6 +141,11 @@ impl RestoreItemSelection {
         lost.map(|item| String::from_utf8_lossy(&item.key.path).into_owned()).collect()
     }
 
+    /// Returns whether an item other than the root of a source passes every criterion that needs no content.
+    pub fn matches_path(&self, item: &Item, manifest: &Manifest) -> bool {
+        !item.key.path.is_empty() && self.matches_name(item) && self.matches_patterns(item, manifest)
+    }
+
     fn matches_patterns(&self, item: &Item, manifest: &Manifest) -> bool {
         (self.include.is_empty() || matches(&self.include, item, manifest))
             && !matches(&self.exclude, item, manifest)
@@ -148,7 +153,8 @@ impl RestoreItemSelection {
 
     /// Returns the manifest indexes of the items that pass all criteria. Directories count only if
     /// there are include patterns.
-    pub(super) async fn matching_indexes(
+    #[proto::boxed]
+pub async fn matching_indexes(
         &self,
         backup: &OpenedBackup,
     ) -> Result<Vec<usize>, BackupReadError> {

@@ -22,7 +22,7 @@ mod report;
 mod review;
 mod run;
 mod safety;
-mod selected_items;
+
 mod server_file;
 mod server_undo;
 mod source_assignment;
@@ -57,7 +57,7 @@ pub use report::{
 pub use review::{PlanReview, ReviewedState, TargetReview};
 pub use run::{RestoreMode, RestoreOutcome, RestoreTargetOutput};
 pub use safety::{SafetyFile, hold};
-pub use selected_items::{SelectionSurvey, TerminatingItem};
+
 pub use server_file::convert_server_file;
 pub use server_undo::ServerUndo;
 pub use source_assignment::assign_sources;

@@ -15,7 +15,7 @@ use super::plan::{ConflictPolicy, DanglingLink, ItemDifference, OmissionReason, 
 use super::report::{ItemOutcome, ItemReport, SafetyCopy, TargetReport};
 use super::{
     ExtraItem, FailureReason, MissingAgent, RestoreError, RestoreItemSelection, ReviewedState,
-    TerminatingItem, UndoItem, WriteLog,
+    UndoItem, WriteLog,
 };
 use crate::history::HistoryItemFilter;
 use crate::opened::OpenedBackup;
@@ -74,16 +74,7 @@ pub trait RestoreTarget {
     ) -> Option<RestoreStep<'a, Box<dyn TargetRestore + 'a>>> {
         None
     }
-    /// Returns the items among the `selected` manifest indexes that were being deleted at the time
-    /// of the backup, if this target skips such items. Reads only the backup.
-    fn terminating_items<'a>(
-        &'a self,
-        _backup: &'a OpenedBackup,
-        _selected: &'a [usize],
-    ) -> RestoreStep<'a, Vec<TerminatingItem>> {
-        Box::pin(async { Ok(Vec::new()) })
     }
-}
 
 /// One target's part of a restore. The steps are called in the order in which they are declared.
 pub trait TargetRestore {

@@ -173,21 +173,25 @@ impl BackupMetadata {
         }
     }
 
-    /// Returns why the backup's reading says nothing about an item. If the backup lists such an item, it
-    /// has carried it over from an earlier one.
+    /// Returns whether the agent could not read an item. If the backup lists it, it is from an earlier one.
+    pub fn is_unread(&self, item: &Item) -> bool {
+        self.record(&item.key.source).is_some_and(|it| it.is_unread(&item.key.path))
+    }
+
+    /// Returns why the backup's reading proves nothing about an item.
     pub fn unknown(&self, item: &Item) -> Option<Reason> {
-        let is_unread = |it: &SourceReading| it.is_unread(&item.key.path);
+        
         match self.source_status(&item.key.source) {
             None => Some(Reason::NotSelected),
             Some(Completeness::Failed(_)) => Some(Reason::Failed),
             _ if self.hides(item) => Some(Reason::Undecrypted),
-            _ => self.record(&item.key.source).is_some_and(is_unread).then_some(Reason::Unlisted),
+            _ => self.is_unread(item).then_some(Reason::Unlisted),
         }
     }
 
-    /// Returns whether the backup may lack items of a source that existed when it was read.
+    /// Returns whether the agent failed to read all or part of a source.
     pub fn may_lack_items(&self, source: &str) -> bool {
-        self.is_undecrypted(source) || self.record(source).is_some_and(|it| !it.unread.is_empty())
+        self.record(source).is_some_and(|it| !it.unread.is_empty())
     }
 }
 

@@ -251,6 +251,15 @@ fn try_parse_cli(arguments: &[OsString]) -> std::result::Result<Cli, clap::Error
     try_parse_with(&mut without_empty_variables(command(), &is_empty), arguments)
 }
 
+/// Parses the words of a `restore` command that an error has offered.
+pub(crate) fn parse_restore(words: Vec<String>) -> client::Result<restore::RestoreArgs> {
+    let arguments = Vec::from_iter(["strongroom".to_owned()].into_iter().chain(words).map(OsString::from));
+    match try_parse_cli(&arguments).map_err(|error| client::Error::usage(help::render(&error)))?.command {
+        Command::Restore(restore) => Ok(*restore),
+        _ => Err(client::Error::usage("the command is not a restore")),
+    }
+}
+
 fn try_parse_with(
     command: &mut clap::Command,
     arguments: &[OsString],

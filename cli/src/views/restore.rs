@@ -210,6 +210,7 @@ pub(crate) fn end_lines(
     plan: &RestorePlan<'_>,
     outputs: &[RestoreTargetOutput],
     asked: RestoreOutputOptions,
+    session: &client::Session,
 ) -> String {
     let mut text = String::new();
     for (part, output) in plan.parts().zip(outputs) {
@@ -229,10 +230,10 @@ pub(crate) fn end_lines(
         let terminating = part.skipped_terminating().len() as u64;
         if let Some(report) = output.report.as_ref().filter(|_| !asked.is_dry_run) {
             text.push_str(&item_lines(report));
-            let snapshots = restored.snapshots.iter().filter(|it| it.target == part.target());
-            let snapshots: String = snapshots.map(|it| format!(" ({})", it.description)).collect();
-            let backup = format!("{}{snapshots}", restored.point);
-            text.push_str(&report_lines(&backup, &destination(part), report, skipped, terminating));
+            let ages = restored.sources.iter().filter(|it| it.target == part.target());
+            let ages: String = ages.map(|it| format!("; {}", it.summary(session))).collect();
+            let backup = &restored.point;
+            text.push_str(&report_lines((backup, &ages), &destination(part), report, skipped, terminating));
             let kept = part.extras().iter().filter(|extra| !extra.is_deleted).count() as u64;
             if kept > 0 {
                 let kept = count(kept, "item");
@@ -245,6 +246,10 @@ pub(crate) fn end_lines(
     }
     if asked.is_dry_run {
         text.push_str(&preview_lines(plan));
+        if let Some(problem) = &restored.problem {
+            text += &format!("the restore would stop: {}\n", plain(problem));
+            text.extend(restored.choices.iter().map(|it| crate::error::help_lines(&it.instruction())));
+        }
     }
     text
 }
@@ -372,7 +377,7 @@ fn item_lines(report: &TargetReport) -> String {
 
 /// Renders the summary for one target.
 fn report_lines(
-    backup: &str,
+(backup, ages): (&str, &str),
     to: &str,
     report: &TargetReport,
     skipped: u64,
@@ -394,7 +399,7 @@ fn report_lines(
         deleted => format!("{} deleted, ", count(deleted, "item")),
     };
     let mut text = format!(
-        "restored {} to {}: {} written, {deleted}{} compared{}\n",
+        "restored {} to {}: {} written, {deleted}{} compared{}{ages}\n",
         plain(backup),
         plain(to),
         ByteCount::new(report.bytes_written),

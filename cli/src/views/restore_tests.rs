@@ -13,7 +13,7 @@ const SHOWN: &str = "a\\u{1b}]0;title\\u{7}\\nrestored b@1 to /";
 fn names_in_reports_have_control_characters_escaped() {
     let kept = Some(SafetyCopy::File(EVIL.into()));
     let report = TargetReport { kept, notes: vec!["a note".to_owned()], ..TargetReport::default() };
-    let text = report_lines(EVIL, EVIL, &report, 0, 0);
+    let text = report_lines((EVIL, ""), EVIL, &report, 0, 0);
     let lines: Vec<&str> = text.lines().collect();
     assert_eq!(
         lines,
@@ -39,7 +39,7 @@ fn equal_is_reported_only_for_compared_items() {
     ] {
         let report =
             TargetReport { items: vec![item(outcome)], compared: 1, ..TargetReport::default() };
-        let text = report_lines("a@1", "b", &report, skipped, terminating);
+        let text = report_lines(("a@1", ""), "b", &report, skipped, terminating);
         assert!(text.ends_with(end), "{text}");
     }
 }
@@ -198,7 +198,7 @@ fn json_of_a_restore_keeps_its_form() {
 fn remarks_are_counted_and_deletions_are_never_left_out() {
     let report = TargetReport { remarks: vec!["a".into(), "b".into()], ..TargetReport::default() };
     assert!(
-        report_lines("a@1", "to", &report, 0, 0)
+        report_lines(("a@1", ""), "to", &report, 0, 0)
             .ends_with("equal\n2 other notes, which -o wide shows\n")
     );
     let line = |label| PlanLine::new(label, "path", String::new(), &PlanValidation::default());

@@ -9,6 +9,7 @@ use serde::Serialize;
 
 use super::items::filter::ObjectSelection;
 use super::{BackupKey, BackupLocation, BackupView, ItemFilter, TrustView, require_intact};
+use crate::restore::SourceAge;
 use crate::selector::Selector;
 use crate::{Client, Error, Result, Session};
 
@@ -31,6 +32,9 @@ pub struct ShowView {
     pub trust: Option<TrustView>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub contents: Option<Vec<ItemListing>>,
+/// When each source was read, which only the decrypted backup shows.
+#[serde(skip_serializing_if = "Vec::is_empty")]
+pub readings: Vec<SourceAge>,
     /// The error that names the lost items of a damaged file.
     #[serde(skip)]
     pub damage: Option<Error>,
@@ -48,7 +52,7 @@ pub async fn show(
     if let BackupLocation::File { partial, .. } = &mut backup {
         *partial = options.key.is_some();
     }
-    let (mut trust, mut contents, mut damage) = (None, None, None);
+    let (mut trust, mut contents, mut damage, mut readings) = (None, None, None, Vec::new());
     if let Some(key) = options.key {
         let opened = backup.find(session).await?.open(key, session).await?;
         let labels = ObjectSelection::new(&options.labels);
@@ -56,7 +60,10 @@ pub async fn show(
         let items = opened.manifest().items.iter().zip(inspect::show(&opened));
         contents = Some(items.filter(|(item, _)| wanted(item)).map(|(_, shown)| shown).collect());
         (trust, damage) = (Some(TrustView::of(&opened)), require_intact(&opened).err());
-        // A newer backup may have been committed since.
+        if !opened.is_safety_file() {
+readings = SourceAge::of_backup(&opened).await;
+}
+// A newer backup may have been committed since.
         if let BackupLocation::Fleet { selector, .. } = &mut backup {
             *selector = BackupSelector::Sequence(opened.info().sequence);
         }
@@ -71,7 +78,7 @@ pub async fn show(
             BackupView { safety_file, ..BackupView::from(found.store.backup()) }
         }
     };
-    Ok(ShowView { point: backup, trust, contents, damage })
+    Ok(ShowView { point: backup, trust, contents, readings, damage })
 }
 
 impl Client {

@@ -6,7 +6,7 @@ use backup::timeline::{Event, Timeline};
 use proto_types::Code;
 use serde::Serialize;
 
-use super::selection::before_deletion::has_selection;
+
 use super::when::{describe_event, item_flags};
 use super::{DeletionWindow, RestoreContext, When};
 use crate::backup::items::targets::target_args;
@@ -96,11 +96,8 @@ impl RestoreContext<'_> {
             let before = &timeline.backups[event.before(timeline)?].info;
             let (item, request) = (event.versions[0].item, &self.request);
             let mut args = DeletionWindow::of(event).to_args(&before.cluster_name);
-            let is_narrow = has_selection(request) && request.source.is_none()
-                || !request.include.is_empty()
-                || !request.objects.names.is_empty();
-            let flags = if is_narrow { Vec::new() } else { item_flags(timeline, event) };
-            // The window may also have the deletion of a namespace, which is an event of its own.
+            let flags = if request.has_selection() { Vec::new() } else { item_flags(timeline, event) };
+// The window may also have the deletion of a namespace, which is an event of its own.
             let others = events.iter().filter(|it| it.since <= event.until && event.since <= it.until);
             let others = others.filter(|_| flags.is_empty() && event.namespace.is_none());
             for name in others.filter_map(|it| backup::timeline::namespace_name(it.namespace?)) {

@@ -43,7 +43,7 @@ pub(super) async fn find(
         found => {
             let mut found = found?;
             warn_if_renumbered(&found, context);
-            if context.observer.accepts_damage() {
+            if context.request.accepts_damage {
                 found.store = salvage(found.store).await?;
             }
             Ok(found)

@@ -6,7 +6,7 @@ use std::sync::OnceLock;
 use backup::OpenedBackup;
 use backup::restore::{
     ConflictPolicy, RestoreItemSelection, RestoreOptions, RestoreStep, RestoreTarget, TargetFit,
-    TargetRestore, TerminatingItem,
+    TargetRestore,
 };
 use bundle::Item;
 use source_directory::restore::DirectoryTarget;
@@ -69,13 +69,7 @@ impl RestoreTarget for ManifestTarget {
         })
     }
 
-    fn terminating_items<'a>(
-        &'a self,
-        backup: &'a OpenedBackup,
-        selected: &'a [usize],
-    ) -> RestoreStep<'a, Vec<TerminatingItem>> {
-        Box::pin(source_kubernetes::restore::terminating_items(backup, selected))
-    }
+    
 }
 
 /// Returns one shell command that runs the steps on the manifests in `root`, and stops if one fails.

@@ -8,9 +8,10 @@
 
 mod advice;
 pub mod agent_reinstall;
+mod ages;
 mod audit;
+mod choice;
 mod cluster_keys;
-mod deletion_window;
 pub mod drill;
 mod drill_target;
 mod locate;
@@ -20,8 +21,9 @@ mod report;
 mod reviewed;
 mod safety_backup;
 mod selection;
-mod snapshot_time;
+mod stops;
 mod undo;
+pub(crate) mod when;
 
 use std::sync::Arc;
 
@@ -35,6 +37,7 @@ use backup::restore::{
     PlanReview, RestoreError, RestoreItemSelection, RestoreOptions, RestoreOutcome, RestorePlan,
     RestoreRun,
 };
+use backup::store::BackupSelector;
 use futures::future::join;
 use proto_types::KeyFingerprint;
 pub use source_kubernetes::{KubeContext, list_contexts};
@@ -43,7 +46,9 @@ use self::advice::caveats::PlanCaveats;
 pub use self::advice::last_complete::CompleteBackup;
 use self::agent_reinstall::RepeatedArgs;
 pub(crate) use self::audit::RestoreAudit;
-pub use self::deletion_window::DeletionWindow;
+pub use self::ages::{GapView, SourceAge};
+pub use self::choice::{Choice, ChoiceReason};
+pub use self::when::{DeletionWindow, When};
 pub use self::manifest_target::ManifestTarget;
 pub use self::report::{
     DifferenceView, DirectoryPlanView, DirectoryReportView, DirectoryView, ExtraView, ItemView,
@@ -52,18 +57,17 @@ pub use self::report::{
 };
 use self::reviewed::SummaryRecorder;
 pub use self::reviewed::{
-    RecommendedBackup, RestoreSummary, TargetSummary, preview, restore_as_previewed, summarize,
+    RestoreSummary, TargetSummary, preview, restore_as_previewed, summarize,
 };
 pub use self::selection::before_deletion::{BackupBeforeDeletion, before_deletion};
-pub use self::selection::deleted::DeletionGroup;
+
 pub use self::selection::deletion_caveats::{DeletionCaveat, DeletionCaveatView, DeletionsView};
-use self::selection::held_backups::BackupBeforeLoss;
-pub use self::selection::held_backups::HeldBackup;
-pub use self::selection::loss::before_loss;
+
 pub use self::selection::objects::ObjectQuery;
 pub use self::selection::request::RestoreRequest;
 use self::selection::version_backups::VersionBackups;
-pub use self::snapshot_time::SnapshotTime;
+use self::stops::ClusterFacts;
+pub use self::stops::HeldBackup;
 pub use self::undo::journal::{
     JournalState, JournaledRestore, UndoCommand, journaled_restores, remove_expired_journals,
 };
@@ -127,66 +131,18 @@ pub trait RestoreObserver {
         Ok(None)
     }
 
-    /// Returns whether to restore the intact items of a backup whose data the coordinators or the
-    /// bucket have partly lost. The restore then fails with `PARTIAL`, and names the other items.
-    fn accepts_damage(&self) -> bool {
-        false
-    }
-
-    /// Returns the ID of a loss, to restore only its items. The backup must be one that the loss
-    /// holds, such as the result of [`before_loss`].
-    fn selected_loss(&self) -> Option<u64> {
-        None
-    }
-
-    /// Returns whether [`before_deletion()`] chose the backup. A Vault secret then gets its last value,
-    /// even if only a later backup has it.
-    fn is_before_deletion(&self) -> bool {
-        false
-    }
-
-    /// Returns a period, to restore the items that were deleted in it, each in its last version. The
-    /// backup's location then only names the cluster.
-    fn selected_deletions(&self) -> Option<DeletionWindow> {
-        None
-    }
-
-    /// Returns the index of the group to restore, if that period has several. With `None`, the restore
-    /// fails, and its error has a command for each group.
-    fn choose_deletions(&self, _groups: &[DeletionGroup]) -> Result<Option<usize>> {
-        Ok(None)
-    }
-
     /// Receives the exact period of the deletions that are about to be planned.
     fn restores_deletions(&self, _window: DeletionWindow) {}
 
-    /// Returns the command that repeats this restore for another period. Flags may be appended to it.
-    fn deletions_command(&self, cluster: &str, window: DeletionWindow) -> CommandLine {
-        window.apply_to(CommandLine::new(["restore", cluster].map(str::to_owned)))
+    /// Returns the command line of this restore without its cluster or backup ID. The commands that messages
+    /// recommend are derived from it.
+    fn command(&self) -> CommandLine {
+        CommandLine::new(["restore".to_owned()])
     }
 
     /// Returns the instruction for selecting the backup `id` instead, for use in remedies.
     fn how_to_select(&self, id: &str) -> String {
         format!("select backup {id}")
-    }
-
-    /// Returns the command that repeats this restore with the backup `id`. Flags may be appended
-    /// to it, including `--on-conflict` if the policy is `fail`.
-    fn restore_command(&self, id: &str) -> String {
-        format!("strongroom restore {id}")
-    }
-
-    /// Returns the command that repeats this restore with the backup that [`before_deletion()`]
-    /// finds, which is currently `id`. It is called only for the error of a restore that found
-    /// nothing to restore in the newest backup.
-    fn before_deletion_command(&self, id: &str) -> String {
-        self.restore_command(id)
-    }
-
-    /// Offers the user to repeat this restore with the backup `id`, which was committed at that local
-    /// time. Returns `false` if it does not, in which case messages have the command for that.
-    fn offer_backup(&self, _id: &str, _committed: &str) -> bool {
-        false
     }
 
     /// Returns the arguments to repeat in the commands that install the agent.
@@ -241,9 +197,8 @@ struct RestoreContext<'a> {
     request: RestoreRequest,
     options: RestoreOptions,
     observer: &'a dyn RestoreObserver,
-    /// Earlier backups with the selection, if the chosen one is empty or follows a loss.
-    before_loss: Vec<BackupBeforeLoss>,
-    /// Set if the history has chosen the items and their versions.
+    facts: ClusterFacts,
+/// Set if the history has chosen the items and their versions.
     versions: Option<VersionBackups>,
 }
 
@@ -263,7 +218,7 @@ impl<'a> RestoreContext<'a> {
             request,
             options,
             observer,
-            before_loss: Vec::new(),
+            facts: ClusterFacts::default(),
             versions: None,
         })
     }
@@ -272,8 +227,18 @@ impl<'a> RestoreContext<'a> {
     async fn run(mut self, recorder: Option<&SummaryRecorder<'_>>) -> Result<RestoreReport> {
         let (session, mode) = (self.session, self.request.mode);
         let lost = Box::pin(selection::deleted::find(&self)).await?;
-        let locate = Box::pin(locate::find(&self, lost.as_ref().and_then(|it| it.newest_backup())));
-        let (found, losses) = selection::held_backups::with_losses(&self, locate).await?;
+        let chosen = match (self.request.when, self.backup) {
+            (When::BeforeDeletion, BackupLocation::Fleet { cluster, selector: BackupSelector::Newest, .. }) => {
+                let found = before_deletion(session, cluster, self.key, &self.request).await?;
+                session.observer().note(&format!("--at {}", found.reason));
+                found.warnings.iter().for_each(|warning| session.observer().warn(warning));
+                Some(found.sequence)
+            }
+            _ => lost.as_ref().and_then(|it| it.newest_backup()),
+        };
+        let found;
+        (found, self.facts) = ClusterFacts::during(&self, Box::pin(locate::find(&self, chosen))).await?;
+
         // `steps` owns the store, so its lease is released while the result is recorded.
         let info = found.store.backup().clone();
         let connection = session.last_connection().filter(|_| self.has_coordinators());
@@ -289,17 +254,21 @@ impl<'a> RestoreContext<'a> {
             origin::confirm(&self, &mut opened)?;
             if let Some(lost) = lost {
                 let combined = selection::version_backups::combine(&mut self, lost, &mut opened);
-                self.versions = Some(Box::pin(combined).await?);
+                let versions = Box::pin(combined).await?;
+                versions.window.into_iter().for_each(|it| self.observer.restores_deletions(it));
+                self.versions = Some(versions);
             }
             self.request.objects.resolve_kinds(&mut self.options.choice, &opened).await?;
-            self.before_loss = selection::held_backups::find(&opened, losses, &self).await;
-            self.before_loss.iter().for_each(|backup| session.observer().warn(&backup.warning()));
             selection::objects::select(&mut self, &opened).await?;
             self.versions.iter().for_each(|versions| versions.narrow(&mut self.options));
 
             // Build, validate and show the plan. These steps are the same in every mode.
             let plan = self.plan(&opened).await?;
             let caveats = PlanCaveats::find(&self, &opened, &plan).await?;
+            if let Some(stop) = caveats.stop.as_ref().filter(|_| mode == RestoreMode::Apply) {
+                plan.precautions().iter().for_each(|it| session.observer().warn(it));
+                return Err(choice::needed(&stop.problem, stop.choices.clone()));
+            }
             if let Some(recorder) = recorder {
                 recorder.check_review(PlanReview::of(&plan).await?)?;
             }
@@ -324,11 +293,11 @@ impl<'a> RestoreContext<'a> {
             // Report the result, and fail if the restore is incomplete.
             selection::missing::note_if_unchanged(&opened, outcome.plan.matches_targets(), session);
             let has_written = log.as_ref().is_some_and(WriteLog::has_changes);
-            let advice = caveats.complete_backup_advice(&self);
+            let (carried, advice) = (caveats.carried.clone(), caveats.complete_backup_advice(&self));
             let mut report = RestoreReport::of(&self, &opened, &outcome, caveats, has_written);
             report.undo.clone_from(&undo);
             self.observer.finished(&report, &outcome)?;
-            if let Err(error) = advice::verdict::check(&self, &opened, &outcome, advice).await {
+            if let Err(error) = advice::verdict::check(&self, &opened, &outcome, (&carried, advice)).await {
                 return Err(selection::missing::explain_remains(error, &self, &opened).await);
             }
             self.versions.iter().try_for_each(|versions| versions.view.require_complete())?;
@@ -359,7 +328,7 @@ impl<'a> RestoreContext<'a> {
         }
         let mut error = match done {
             Ok(report) => return Ok(report),
-            Err(error) => selection::held_backups::advise(error, &self),
+            Err(error) => error,
         };
         if !self.backup.is_file() && self.versions.is_none() {
             error = advice::absent::explain(error, &info, &self).await;

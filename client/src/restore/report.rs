@@ -14,10 +14,10 @@ use serde_json::{Map, Value};
 
 use super::advice::caveats::PlanCaveats;
 use super::advice::last_complete::EarlierCompleteBackup;
-use super::selection::held_backups::BackupBeforeLoss;
+
 use super::selection::terminating;
 use super::{
-    CompleteBackup, DeletionsView, HeldBackup, RestoreContext, SnapshotTime, UndoCommand, locate,
+    Choice, CompleteBackup, DeletionsView, HeldBackup, RestoreContext, SourceAge, UndoCommand, locate,
 };
 use crate::backup::TrustView;
 use crate::backup::items::targets::has_directory;
@@ -34,12 +34,16 @@ pub struct RestoreReport {
     pub committed: String,
     /// The signed time from the agent's clock.
     pub taken: String,
-    /// The times of the restored Vault and Consul snapshots, which can be much earlier than `taken`.
+    /// When each selected source was read, which can be much earlier than `taken`.
+    pub sources: Vec<SourceAge>,
+    /// In a preview, why the restore would stop, and the commands that it would offer.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub snapshots: Vec<SnapshotTime>,
+    pub choices: Vec<Choice>,
     /// Whether the restore changed anything. Always `false` for a dry run or diff.
     pub changed: bool,
-    /// Whether the plan has conflicts, or items that are known to fail. Only a preview has it.
+    /// Whether the restore would stop, or has conflicts or items that are known to fail. Only a preview has it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub would_fail: Option<bool>,
     pub trust: TrustView,
@@ -97,13 +101,17 @@ impl RestoreReport {
             at: locate::asked_at(opened),
             committed: datetime::rfc3339(info.committed_ms),
             taken: datetime::rfc3339(info.taken_ms),
-            snapshots: caveats.snapshots,
+            sources: caveats.sources,
+problem: caveats.stop.as_ref().map(|it| it.problem.clone()),
             changed: has_written,
-            would_fail: is_dry_run.then(|| plan.conflicts() + plan.predicted_failures() > 0),
+            would_fail: is_dry_run.then(|| {
+                plan.conflicts() + plan.predicted_failures() > 0 || caveats.stop.is_some() || !caveats.carried.is_empty()
+            }),
+            choices: caveats.stop.map(|it| it.choices).unwrap_or_default(),
             trust: caveats.trust,
             not_proved: incomplete_sources(opened),
             newest_proved: caveats.complete.as_ref().and_then(EarlierCompleteBackup::backup),
-            held_backups: context.before_loss.iter().map(BackupBeforeLoss::view).collect(),
+            held_backups: caveats.held,
             terminating: terminating::skipped(plan),
             deleted: context.versions.as_ref().map(|versions| versions.view.clone()),
             unmet: caveats.unmet,

@@ -10,11 +10,12 @@ use backup::restore::{
     RestoreOutcome, RestorePlan, TargetReport, TargetRestore, TargetReview, excludable_paths,
     incomplete_sources,
 };
-use proto_types::LogTime;
+use backup::store::BackupSelector;
+use proto_types::{LogTime, Sequence};
 use source_kubernetes::restore::readiness_summary;
 
 use super::{
-    CommandLine, DeletionGroup, DeletionWindow, RestoreContext, RestoreObserver, RestoreReport,
+    Choice, CommandLine, DeletionWindow, When, RestoreContext, RestoreObserver, RestoreReport,
     RestoreRequest, UndoCommand,
 };
 
@@ -36,18 +37,12 @@ pub struct RestoreSummary {
     pub advice: Advice,
     /// The checks of the backup's origin and freshness, once it has been opened.
     pub trust: Option<TrustView>,
-    /// Earlier backups to restore instead, with the same arguments. Only [`summarize`] has them.
-    pub recommended: Vec<RecommendedBackup>,
-    /// The groups of deletions to choose from, if the window has several.
-    pub deletion_groups: Vec<DeletionGroup>,
-}
-
-/// A backup from before a loss or a deletion.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RecommendedBackup {
-    pub id: String,
-    /// The commit time, in the user's time zone.
-    pub committed: String,
+    /// The backup of the plan.
+    pub backup: Option<Sequence>,
+    /// Why the restore that a preview describes would stop.
+    pub problem: Option<String>,
+    /// The commands that the error or the `problem` offers.
+    pub choices: Vec<Choice>,
 }
 
 /// One target's part of a [`RestoreSummary`].
@@ -81,8 +76,7 @@ pub struct TargetSummary {
 impl RestoreSummary {
     /// Returns whether this preview describes a restore that can start and would change something.
     pub fn is_actionable(&self) -> bool {
-        self.error.is_none()
-            && self.targets.iter().all(|target| target.totals.conflict == 0)
+        self.error.is_none() && self.problem.is_none() && self.targets.iter().all(|target| target.totals.conflict == 0)
             && self.targets.iter().any(|target| target.has_changes())
     }
 }
@@ -146,34 +140,30 @@ pub async fn summarize(
     preview: Option<&RestoreSummary>,
     args: &[String],
 ) -> RestoreSummary {
-    let (is_before_deletion, args) = match args {
-        [flag, at, rest @ ..] if flag == "--at" && at == crate::datetime::BEFORE_DELETION => {
-            (true, rest)
-        }
-        _ => (false, args),
-    };
-    let recorder = SummaryRecorder {
-        preview,
-        args,
-        is_before_deletion,
-        review: RefCell::default(),
-        summary: RefCell::default(),
-    };
+    let recorder = SummaryRecorder { preview, args, review: RefCell::default(), summary: RefCell::default() };
     let mode = if preview.is_some() { RestoreMode::Apply } else { RestoreMode::Diff };
-    let request = RestoreRequest { mode, ..request };
+    let request = RestoreRequest { mode, when: recorder.when().unwrap_or(request.when), ..request };
+    // A backup may have been committed since the preview.
+    let mut backup = backup.clone();
+    let previewed = preview.filter(|it| it.problem.is_none() && request.when == When::Location);
+    if let (BackupLocation::Fleet { selector, .. }, Some(sequence)) = (&mut backup, previewed.and_then(|it| it.backup)) {
+        *selector = BackupSelector::Sequence(sequence);
+    }
     let session = &session.with_shared_connection();
-    let error = match RestoreContext::new(session, backup, key, request, &recorder) {
+    let error = match RestoreContext::new(session, &backup, key, request, &recorder) {
         Ok(context) => context.run(Some(&recorder)).await.err(),
         Err(error) => Some(error),
     };
-    RestoreSummary { error, ..recorder.summary.take() }
+    let mut summary = recorder.summary.take();
+summary.choices.extend(error.iter().flat_map(Error::choices).cloned());
+RestoreSummary { error, ..summary }
 }
 
 /// Builds a [`RestoreSummary`].
 pub(super) struct SummaryRecorder<'a> {
     preview: Option<&'a RestoreSummary>,
     args: &'a [String],
-    is_before_deletion: bool,
+    
     review: RefCell<PlanReview>,
     summary: RefCell<RestoreSummary>,
 }
@@ -191,6 +181,19 @@ impl SummaryRecorder<'_> {
 
     fn value_of(&self, flag: &str) -> Option<&String> {
         self.args.iter().skip_while(|word| *word != flag).nth(1)
+    }
+
+    /// Returns the versions that the arguments select, unless they leave that to the location.
+    fn when(&self) -> Option<When> {
+        let has = |flag: &str| self.args.iter().any(|word| word == flag);
+        let time = |flag| {
+            let time: jiff::Timestamp = self.value_of(flag)?.parse().ok()?;
+            Some(LogTime::from_millis(time.as_millisecond().try_into().ok()?))
+        };
+        let window = DeletionWindow { since: time("--since"), until: time("--until"), takes_all_groups: has("--all-groups") };
+        let is_before_deletion = self.value_of("--at").is_some_and(|it| it == crate::datetime::BEFORE_DELETION);
+        let loss = self.value_of("--loss").and_then(|it| it.parse().ok()).map(When::Loss);
+        loss.or(has("--deleted").then_some(When::Deleted(window))).or(is_before_deletion.then_some(When::BeforeDeletion))
     }
 
     pub(super) fn set_undo(&self, undo: UndoCommand) {
@@ -241,15 +244,17 @@ impl RestoreObserver for SummaryRecorder<'_> {
         let warnings = precautions.chain(incomplete).chain(notes.iter().cloned());
         let warnings = warnings.chain(plan.parts().flat_map(|part| part.warnings())).collect();
         let mut summary = self.summary.borrow_mut();
-        (summary.warnings, summary.targets, summary.trust) =
+        summary.backup = Some(backup.info().sequence);
+(summary.warnings, summary.targets, summary.trust) =
             (warnings, targets, Some(TrustView::of(backup)));
         Ok(())
     }
 
-    fn finished(&self, _: &RestoreReport, outcome: &RestoreOutcome<'_>) -> Result<()> {
+    fn finished(&self, report: &RestoreReport, outcome: &RestoreOutcome<'_>) -> Result<()> {
         let mut summary = self.summary.borrow_mut();
         if self.preview.is_none() {
             summary.advice = outcome.advice();
+(summary.problem, summary.choices) = (report.problem.clone(), report.choices.clone());
         }
         for (target, output) in summary.targets.iter_mut().zip(&outcome.outputs) {
             target.differences = output.differences.clone().unwrap_or_default();
@@ -264,42 +269,8 @@ impl RestoreObserver for SummaryRecorder<'_> {
         Ok(())
     }
 
-    fn offer_backup(&self, id: &str, committed: &str) -> bool {
-        let backup = RecommendedBackup { id: id.to_owned(), committed: committed.to_owned() };
-        let recommended = &mut self.summary.borrow_mut().recommended;
-        if !self.args.is_empty() && !recommended.contains(&backup) {
-            recommended.push(backup);
-        }
-        !self.args.is_empty()
-    }
-
-    fn is_before_deletion(&self) -> bool {
-        self.is_before_deletion
-    }
-
-    fn selected_loss(&self) -> Option<u64> {
-        self.value_of("--loss")?.parse().ok()
-    }
-
-    fn selected_deletions(&self) -> Option<DeletionWindow> {
-        let time = |flag| {
-            let time: jiff::Timestamp = self.value_of(flag)?.parse().ok()?;
-            Some(LogTime::from_millis(time.as_millisecond().try_into().ok()?))
-        };
-        let takes_all_groups = self.args.iter().any(|word| word == "--all-groups");
-        let since = self.value_of("--since").map(|_| time("--since").unwrap_or_default())?;
-        Some(DeletionWindow { since, until: time("--until"), takes_all_groups })
-    }
-
-    fn choose_deletions(&self, groups: &[DeletionGroup]) -> Result<Option<usize>> {
-        self.summary.borrow_mut().deletion_groups = groups.to_vec();
-        Ok(None)
-    }
-
-    fn deletions_command(&self, cluster: &str, window: DeletionWindow) -> CommandLine {
-        let words =
-            ["restore", cluster].map(str::to_owned).into_iter().chain(self.args.iter().cloned());
-        window.apply_to(CommandLine::new(words))
+    fn command(&self) -> CommandLine {
+        CommandLine::new(["restore".to_owned()].into_iter().chain(shell::without_default_policy(self.args)))
     }
 
     fn repeated_args(&self) -> RepeatedArgs {
@@ -309,8 +280,4 @@ impl RestoreObserver for SummaryRecorder<'_> {
         RepeatedArgs { key, ..RepeatedArgs::default() }
     }
 
-    fn restore_command(&self, id: &str) -> String {
-        let args = shell::without_deletions(shell::without_default_policy(self.args));
-        shell::restore_command(&[id.to_owned()], &args)
     }
-}

@@ -47,17 +47,4 @@ impl SnapshotOrigin {
         let is_root = item.kind == ItemKind::Record && item.key.path.is_empty();
         serde_json::from_slice(attribute(item, ORIGIN).filter(|_| is_root)?).ok()
     }
-
-    /// Returns whether items are selected, and all of them are records that were carried over.
-    pub fn are_carried_over(items: &[Item], selected: &[usize]) -> bool {
-        let mut origins = items.iter().filter_map(|root| Some((&root.key.source, Self::of(root)?)));
-        origins.any(|(source, origin)| {
-            let is_carried_over = |index: &usize| {
-                let key = &items[*index].key;
-                key.source == *source
-                    && origin.carried_over.iter().any(|it| key.path.starts_with(it.as_bytes()))
-            };
-            !selected.is_empty() && selected.iter().all(is_carried_over)
-        })
-    }
 }

@@ -1,22 +1,21 @@
 //! Selects the backup to restore and describes it to the user.
 
-use std::io::{IsTerminal, Write};
+use std::io::IsTerminal;
 
 use backup::OpenedBackup;
 use backup::restore::incomplete_sources;
 use backup::store::{BackupInfo, BackupSelector};
 use backup::text::escape::plain;
 use client::backup::formats::server_file::ServerFile;
-use client::backup::{BackupKey, BackupLocation, status_word};
-use client::datetime::{self, BEFORE_DELETION, TimeArgumentUsage};
-use client::restore::{
-    BackupBeforeDeletion, DeletionGroup, DeletionWindow, RestoreRequest, before_deletion,
-};
+use client::backup::{BackupLocation, status_word};
+use client::datetime::{self, TimeArgumentUsage};
+use client::restore::{DeletionWindow, When};
 use client::{Error, Result};
 use jiff::tz::TimeZone;
-use proto_types::{BackupId, Code, LogTime, Sequence};
+use proto_types::{BackupId, LogTime, Sequence};
 
 use super::RestoreArgs;
+use crate::commands::flags::bucket_args::no_backup_selected;
 use crate::context::Context;
 use crate::output::count;
 use crate::terminal::prompt;
@@ -25,35 +24,24 @@ use crate::views::time_skew_warning;
 /// Resolves the backup selection flags. The default is the latest backup.
 pub(super) async fn selection(
     arguments: &RestoreArgs,
-    key: &BackupKey,
-    request: &RestoreRequest,
     context: &Context,
 ) -> Result<BackupLocation> {
     if let Some(path) = arguments.export_file() {
         return Ok(BackupLocation::File { path: path.to_owned(), partial: arguments.partial });
     }
-    let missing = || {
-        Error::usage("the cluster name is missing")
-            .with_remedy("pass --cluster NAME, or a full backup ID such as harbour@12")
+    let cluster = async || match &arguments.cluster {
+        Some(cluster) => Ok(cluster.clone()),
+        None => match &context.session.repository()?.clusters().await?[..] {
+            [only] => Ok(only.name.clone()),
+            _ => Err(no_backup_selected(arguments.from.is_some())),
+        },
     };
     let Some(backup) = &arguments.backup else {
-        let cluster = arguments.cluster.clone().ok_or_else(missing)?;
-
-        if arguments.at.as_deref().map(str::trim) == Some(BEFORE_DELETION) {
-            let mut found = before_deletion(&context.session, &cluster, key, request).await?;
-            if !found.alternatives.is_empty() && can_ask(context) {
-                found.sequence = choose_deletion(&found)?;
-            } else {
-                context.screen.note(&format!("--at {}", found.reason));
-                found.warnings.iter().for_each(|warning| context.screen.warn(warning));
-            }
-            return Ok(found.location());
-        }
-        let at =
-            arguments.at.as_ref().map(|at| context.parse_time("--at", at, TimeArgumentUsage::AsOf));
+        let at = arguments.at.as_ref().filter(|_| !arguments.is_before_deletion());
+        let at = at.map(|at| context.parse_time("--at", at, TimeArgumentUsage::AsOf));
         let at = at.transpose()?;
         let selector = at.as_ref().map_or(BackupSelector::Newest, |at| BackupSelector::At(at.time));
-        return Ok(BackupLocation::Fleet { cluster, selector, at });
+        return Ok(BackupLocation::Fleet { cluster: cluster().await?, selector, at });
     };
     if arguments.loss.is_some() {
         context.screen.note("--loss takes each item from the backup that has its lost version");
@@ -64,8 +52,7 @@ pub(super) async fn selection(
         at: None,
     };
     if let Ok(sequence) = backup.parse::<Sequence>() {
-        let cluster = arguments.cluster.clone().ok_or_else(missing)?;
-        return Ok(location(cluster, sequence));
+        return Ok(location(cluster().await?, sequence));
     }
     let name: BackupId = backup
         .parse()
@@ -79,29 +66,36 @@ pub(super) async fn selection(
     }
 }
 
-/// Parses the period of `--deleted`.
-pub(super) fn deletion_window(
-    arguments: &RestoreArgs,
-    context: &Context,
-) -> Result<Option<DeletionWindow>> {
-    let Some(since) = &arguments.since else { return Ok(None) };
-    let since = context.parse_time("--since", since, TimeArgumentUsage::Since)?;
-    let until = arguments
-        .until
-        .as_ref()
-        .map(|it| context.parse_time("--until", it, TimeArgumentUsage::Until(Some(&since))));
-    let until = until.transpose()?.map(|until| until.time);
-    if until.is_some_and(|until| until < since.time) {
+/// Parses the flags that select versions from the history.
+pub(super) fn when(arguments: &RestoreArgs, context: &Context) -> Result<When> {
+    if !arguments.deleted {
+        let before_deletion = arguments.is_before_deletion().then_some(When::BeforeDeletion);
+        return Ok(arguments.loss.map(When::Loss).or(before_deletion).unwrap_or_default());
+    }
+    let since = arguments.since.as_ref().map(|it| context.parse_time("--since", it, TimeArgumentUsage::Since));
+    let since = since.transpose()?;
+    let until = arguments.until.as_ref().map(|it| context.parse_time("--until", it, TimeArgumentUsage::Until(since.as_ref())));
+    let (since, until) = (since.as_ref().map(|it| it.time), until.transpose()?.map(|it| it.time));
+    if until.is_some() && until < since {
         return Err(Error::usage("--until is before --since"));
     }
-    Ok(Some(DeletionWindow { since: since.time, until, takes_all_groups: arguments.all_groups }))
+    Ok(When::Deleted(DeletionWindow { since, until, takes_all_groups: arguments.all_groups }))
 }
 
-/// Asks a person at a terminal which group of deletions to restore.
-pub(super) fn choose_group(groups: &[DeletionGroup], context: &Context) -> Result<Option<usize>> {
-    let options = Vec::from_iter(groups.iter().map(|group| group.description.clone()));
-    let question = "There are several groups of deletions. Which one do you want to restore?";
-    can_ask(context).then(|| prompt::choose(question, &options)).transpose()
+/// Asks a person at a terminal which of an error's commands to run, and returns its words. Otherwise, or if the
+/// restore has written anything, returns the error.
+pub(super) fn choose(error: Error, context: &Context) -> Result<Vec<String>> {
+    let (screen, choices) = (&context.screen, error.choices());
+    let can_ask = prompt::can_ask(screen) && !screen.is_json() && std::io::stderr().is_terminal();
+    if choices.is_empty() || !can_ask || error.writes().is_some_and(|it| !it.is_empty()) {
+        return Err(error);
+    }
+    let problem = error.cli_message().trim_start_matches("nothing was restored: ");
+    let options = Vec::from_iter(choices.iter().map(|it| it.description.clone()));
+    let question = format!("{}.\nWhat do you want to restore?", plain(problem));
+    let Ok(index) = prompt::choose(&question, &options) else { return Err(error) };
+    screen.note(&choices[index].command);
+    Ok(choices[index].args.clone())
 }
 
 /// Checks the flags if `--from` names a server's own file. That needs no key, but its safety file does.
@@ -130,34 +124,6 @@ pub(super) fn explain_missing_key(error: Error, arguments: &RestoreArgs) -> Erro
     let kind = kind.or(arguments.neuvector.to_neuvector.then_some(ServerFile::NeuVectorExport));
     let file = arguments.export_file().filter(|_| arguments.key.to_args().is_empty());
     kind.zip(file).and_then(|(kind, file)| kind.diagnose(file)).unwrap_or(error)
-}
-
-/// Returns whether a person at a terminal can answer a question.
-fn can_ask(context: &Context) -> bool {
-    let screen = &context.screen;
-    prompt::can_ask(screen) && !screen.is_json() && std::io::stderr().is_terminal()
-}
-
-/// Asks which of several deletions to undo, and returns the backup from before it.
-fn choose_deletion(found: &BackupBeforeDeletion) -> Result<Sequence> {
-    let options = found.alternatives.iter().map(|(sequence, description)| {
-        format!("restore {}: {description}", BackupId::new(&found.cluster, *sequence))
-    });
-    let question = "The selection was deleted more than once. Which deletion do you want to undo?";
-    Ok(found.alternatives[prompt::choose(question, &options.collect::<Vec<_>>())?].0)
-}
-
-/// Shows an error that recommends `--at before-deletion`, and asks whether to run that command.
-/// Returns an error unless the user agrees. Only a person at a terminal is asked.
-pub(super) fn offer_before_deletion(error: Error, context: &Context) -> Result<()> {
-    let (screen, mut stderr) = (&context.screen, std::io::stderr());
-    if error.code() != Code::NothingMatches || !can_ask(context) {
-        return Err(error);
-    }
-    let report = screen.final_report(Some(&error)).unwrap_or_default();
-    stderr.write_all(report.as_bytes()).map_err(|_| error.clone())?;
-    prompt::confirm("Run this command now?")
-        .map_err(|_| Error::new(error.code(), "nothing was restored"))
 }
 
 /// Describes the backup and its sources that are not complete.

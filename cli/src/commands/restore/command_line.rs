@@ -1,10 +1,5 @@
-//! Builds a suggested `restore` command from the user's own command line, with a different backup
-//! in place of the selected one.
+//! Removes the backup from the user's command line, for the commands that messages suggest.
 
-use client::restore::CommandLine;
-
-/// The flags that choose a backup. Each takes a value.
-const SELECTORS: [&str; 3] = ["--cluster", "--at", "--backup"];
 /// The flags without a value that can precede a positional argument.
 const SWITCHES: [&str; 11] = [
     "--deleted",
@@ -32,7 +27,3 @@ pub(super) fn without_operand(mut args: Vec<String>, operand: Option<&String>) -
     args
 }
 
-/// Returns the user's command line with the flags in `selector` in place of the selected backup.
-pub(super) fn command(arguments: Vec<String>, selector: &[&str]) -> CommandLine {
-    SELECTORS.into_iter().fold(CommandLine::new(arguments), CommandLine::without).with(selector)
-}

@@ -34,8 +34,8 @@ pub(crate) struct KubernetesArgs {
     /// Save and then delete the selected objects that are not in the backup. Requires -n
     #[arg(long)]
     pub(super) prune: bool,
-    /// Do not ask before --prune deletes objects
-    #[arg(long, short, requires = "prune", conflicts_with = "loss")]
+    /// Do not ask before --prune deletes objects, or before a restore gives access back
+    #[arg(long, short)]
     pub(super) yes: bool,
     /// Allow writes after which the cluster deletes volumes, or fields of custom resources
     #[arg(long)]

@@ -22,10 +22,10 @@ use ::backup::restore::{
 };
 use clap::{Args, FromArgMatches, ValueEnum};
 use client::connection::bucket_history::RUNBOOK;
-use client::datetime::BEFORE_DELETION;
+use client::datetime::{self, BEFORE_DELETION};
 use client::restore::agent_reinstall::RepeatedArgs;
 use client::restore::{
-    CommandLine, DeletionGroup, DeletionWindow, ObjectQuery, RestoreObserver, RestoreOutputOptions,
+    CommandLine, DeletionWindow, When, ObjectQuery, RestoreObserver, RestoreOutputOptions,
     RestoreReport, RestoreRequest, RestoreWrites, UndoCommand, WriteLog,
 };
 use client::{Error, Result};
@@ -46,18 +46,21 @@ use crate::views::restore::{agent_lines, end_lines, missing_data_lines, plan_lin
 
 const BACKUP: &str = "Backup selection";
 const GENERAL: &str = "Items and conflicts";
-const NOT_WITH_DELETED: [&str; 5] = ["at", "point", "loss", "prune", "yes"];
+const NOT_WITH_DELETED: [&str; 4] = ["at", "point", "loss", "prune"];
 
 /// Arguments of `restore`.
 #[derive(Debug, Args)]
 #[command(override_usage = "strongroom restore [CLUSTER|BACKUP] [KIND/NAME]... [OPTIONS]")]
 #[command(after_help = "Examples:
+  # List the recent deletions, and restore one of them
+  strongroom restore harbour --deleted
+
   # Restore a Secret, as it was at 14:05, into the current kubeconfig context
-  strongroom restore secret/db -n shop --cluster harbour --at 14:05 --kek harbour.key
-  # Restore a deleted namespace
-  strongroom restore harbour --to-kubernetes -n shop --at before-deletion --kek harbour.key
+  strongroom restore secret/db -n shop --cluster harbour --at 14:05
+
   # Restore whatever was deleted in the last hour, each object in its last version
-  strongroom restore harbour --deleted --since 1h --to-kubernetes --kek harbour.key
+  strongroom restore harbour --deleted --since 1h
+
   # Restore exactly the items of a loss that `status` reports
   strongroom restore harbour --loss 45 --to-kubernetes --kek harbour.key
   # Preview restoring objects by label from the newest backup
@@ -70,7 +73,7 @@ pub struct RestoreArgs {
     /// A cluster (harbour) or a backup ID (harbour@12), and optionally Kubernetes objects (secret/db)
     #[arg(value_name = "CLUSTER|BACKUP|KIND/NAME")]
     operands: Vec<String>,
-    /// Cluster to restore from. Its newest backup is used, unless you pass --at or --backup
+    /// Cluster to restore from, if the fleet has several. Its newest backup is used, unless you pass --at or --backup
     #[arg(long, value_name = "NAME", help_heading = BACKUP)]
     pub cluster: Option<String>,
     /// Use the newest backup at or before this time: 14:05, "2h ago", "2026-11-21 14:05".
@@ -80,8 +83,11 @@ pub struct RestoreArgs {
     /// Backup ID, or its number if you name the cluster
     #[arg(id = "point", long = "backup", value_name = "ID", help_heading = BACKUP)]
     pub backup: Option<String>,
-    /// Restore the items that were deleted since --since, each in its last version
-    #[arg(long, requires = "since", conflicts_with_all = NOT_WITH_DELETED, help_heading = BACKUP)]
+    /// With --at, accept data that is this much older, even if an item differs in the next backup [default: 15m]
+    #[arg(long, value_name = "DURATION", value_parser = datetime::parse_duration_ms, requires = "at", help_heading = BACKUP)]
+    allow_gap: Option<u64>,
+    /// Restore deleted items, each in its last version. Without --since, choose one of the recent deletions
+    #[arg(long, conflicts_with_all = NOT_WITH_DELETED, help_heading = BACKUP)]
     deleted: bool,
     /// Start of the period for --deleted: 1h, 14:05, yesterday
     #[arg(long, value_name = "TIME", requires = "deleted", conflicts_with_all = NOT_WITH_DELETED, help_heading = BACKUP)]
@@ -161,6 +167,9 @@ pub struct RestoreArgs {
     /// The command line without the program name, for the commands that messages recommend.
     #[arg(skip)]
     pub(crate) words: Vec<String>,
+/// Whether Kubernetes is the target only because none is given.
+#[arg(skip)]
+is_target_implied: bool,
 }
 
 impl RestoreArgs {
@@ -172,6 +181,10 @@ impl RestoreArgs {
     pub(crate) fn is_to_kubernetes(&self) -> bool {
         self.kubernetes.to_kubernetes
             || self.to.is_none() && self.operands.iter().any(|it| operands::is_object(it))
+    }
+
+    fn is_before_deletion(&self) -> bool {
+        self.at.as_deref().map(str::trim) == Some(BEFORE_DELETION)
     }
 }
 
@@ -200,28 +213,19 @@ impl From<OnConflict> for ConflictPolicy {
 }
 
 pub(crate) async fn run(mut arguments: RestoreArgs, context: &Context) -> Result<()> {
-    let names = operands::apply(&mut arguments)?;
-    targets::expand_short_names(&mut arguments);
-    let context = &context.reading(arguments.from.as_deref().and_then(bucket_url)).await?;
+    let mut names = operands::apply(&mut arguments)?;
+let context = &context.reading(arguments.from.as_deref().and_then(bucket_url)).await?;
     // Detect local errors before contacting the coordinators.
     backup::prepare_server_file(&mut arguments, context)?;
     let key =
         arguments.key.read(context).map_err(|it| backup::explain_missing_key(it, &arguments))?;
-    let window = backup::deletion_window(&arguments, context)?;
     loop {
-        let request = request(&arguments, names.clone())?;
-        let backup = backup::selection(&arguments, &key, &request, context).await?;
-        let printer = RestorePrinter {
-            arguments: &arguments,
-            context,
-            has_offer: Cell::new(false),
-            backup: OnceCell::new(),
-            window: Cell::new(window),
-        };
-        match client::restore::restore(&context.session, &backup, &key, request, &printer).await {
-            Err(error) if printer.has_offer.get() => {
-                backup::offer_before_deletion(error.for_reader(&printer.command()), context)?
-            }
+        targets::expand_short_names(&mut arguments);
+        let request = RestoreRequest { when: backup::when(&arguments, context)?, ..request(&arguments, names)? };
+        let backup = backup::selection(&arguments, context).await?;
+        let printer = RestorePrinter { arguments: &arguments, context, backup: OnceCell::new(), window: Cell::new(None) };
+        let error = match client::restore::restore(&context.session, &backup, &key, request, &printer).await {
+            Err(error) => error.for_reader(&printer.repeated()),
             Ok(_) if context.bucket_at.is_some() && arguments.is_to_kubernetes() => {
                 context.screen.note(&format!(
                     "do not install coordinators on a damaged bucket: recover them with --bucket-at \
@@ -229,9 +233,11 @@ pub(crate) async fn run(mut arguments: RestoreArgs, context: &Context) -> Result
                 ));
                 return Ok(());
             }
-            done => return done.map(drop).map_err(|error| error.for_reader(&printer.command())),
-        }
-        arguments.at = Some(BEFORE_DELETION.to_owned());
+            Ok(_) => return Ok(()),
+        };
+        // A choice in a terminal runs the command that a script would have been offered.
+        arguments = crate::args::parse_restore(backup::choose(error, context)?)?;
+        names = operands::apply(&mut arguments)?;
     }
 }
 
@@ -280,6 +286,11 @@ fn request(arguments: &RestoreArgs, names: Vec<ObjectReference>) -> Result<Resto
         safety_dir: arguments.safety_dir.clone(),
         is_other_cluster: kubernetes.into_cluster.is_some(),
         agent_socket: kubernetes.socket.clone(),
+        is_target_implied: arguments.is_target_implied,
+        when: When::Location,
+        allowed_gap_millis: arguments.allow_gap,
+        allows_access: kubernetes.yes,
+        accepts_damage: arguments.partial,
     };
     request.validate()?;
     Ok(request)
@@ -301,11 +312,9 @@ struct RestoreOutput<'a> {
 struct RestorePrinter<'a> {
     arguments: &'a RestoreArgs,
     context: &'a Context,
-    /// Whether the error recommends `--at before-deletion`.
-    has_offer: Cell<bool>,
     /// The ID of the backup, once there is a plan.
     backup: OnceCell<String>,
-    /// The period of `--deleted`, which is narrowed once its deletions are known.
+    /// The period of `--deleted`, once its deletions are known.
     window: Cell<Option<DeletionWindow>>,
 }
 
@@ -356,7 +365,7 @@ impl RestoreObserver for RestorePrinter<'_> {
     }
 
     fn writing(&self, log: &WriteLog) {
-        crate::terminal::observer::report_writes_on_interrupt(log, self.command());
+        crate::terminal::observer::report_writes_on_interrupt(log, self.repeated());
     }
 
     fn journaled(&self, undo: &UndoCommand) {
@@ -381,7 +390,7 @@ impl RestoreObserver for RestorePrinter<'_> {
         let has_advice = output.is_dry_run || outcome.verdict == RestoreVerdict::Restored;
         let advice = if has_advice { outcome.advice() } else { Advice::default() };
         let reasons = advice.reasons().into_iter().map(FailureReason::as_str).collect();
-        let advised = RestoreOutput { report, reasons, remedy: advice.render(&self.command()) };
+        let advised = RestoreOutput { report, reasons, remedy: advice.render(&self.repeated()) };
         let undo = report.undo.as_ref().map(|undo| {
             match outcome.plan.parts().any(|it| it.is_reversible()) {
                 true => undo.instruction() + "\n",
@@ -389,7 +398,7 @@ impl RestoreObserver for RestorePrinter<'_> {
             }
         });
         self.context.screen.show(&advised, |RestoreOutput { report, remedy, .. }| {
-            end_lines(report, &outcome.plan, &outcome.outputs, output)
+            end_lines(report, &outcome.plan, &outcome.outputs, output, &self.context.session)
                 + &crate::error::help_lines(remedy)
                 + undo.as_deref().unwrap_or_default()
                 + &missing_data_lines(&outcome.plan, &outcome.outputs, output)
@@ -397,33 +406,13 @@ impl RestoreObserver for RestorePrinter<'_> {
         })
     }
 
-    fn accepts_damage(&self) -> bool {
-        self.arguments.partial
-    }
-
-    fn is_before_deletion(&self) -> bool {
-        self.arguments.at.as_deref().map(str::trim) == Some(BEFORE_DELETION)
-    }
-
-    fn selected_loss(&self) -> Option<u64> {
-        self.arguments.loss
-    }
-
-    fn selected_deletions(&self) -> Option<DeletionWindow> {
-        self.window.get()
-    }
-
-    fn choose_deletions(&self, groups: &[DeletionGroup]) -> Result<Option<usize>> {
-        backup::choose_group(groups, self.context)
-    }
-
     fn restores_deletions(&self, window: DeletionWindow) {
-        // Once some items are back, the others may be further apart.
-        self.window.set(Some(DeletionWindow { takes_all_groups: true, ..window }));
+        self.window.set(Some(window));
     }
 
-    fn deletions_command(&self, cluster: &str, window: DeletionWindow) -> CommandLine {
-        window.apply_to(command_line::command(self.words(), &["--cluster", cluster]))
+    fn command(&self) -> CommandLine {
+        let words = client::shell::without_default_policy(&self.arguments.words);
+        CommandLine::new(command_line::without_operand(words, self.backup_operand())).without("--cluster")
     }
 
     fn repeated_args(&self) -> RepeatedArgs {
@@ -458,53 +447,25 @@ impl RestoreObserver for RestorePrinter<'_> {
         }
     }
 
-    fn restore_command(&self, id: &str) -> String {
-        self.command_for_other_backup(&["--backup", id])
     }
-
-    fn before_deletion_command(&self, id: &str) -> String {
-        self.has_offer.set(true);
-        let cluster = BackupId::cluster_of(id);
-        self.command_for_other_backup(&["--cluster", cluster, "--at", BEFORE_DELETION])
-    }
-}
 
 impl RestorePrinter<'_> {
     /// Returns the command that repeats this restore. It names the backup, because the newest one may
     /// soon be of the partly restored target.
-    fn command(&self) -> CommandLine {
-        match self.backup.get().filter(|_| self.arguments.export_file().is_none()) {
-            Some(id) if self.arguments.deleted || self.arguments.loss.is_some() => {
-                let command =
-                    command_line::command(self.words(), &["--cluster", BackupId::cluster_of(id)]);
-                self.window
-                    .get()
-                    .into_iter()
-                    .fold(command, |command, window| window.apply_to(command))
-            }
-            // That backup alone may lack the last values of soft-deleted secrets.
-            Some(id) if self.is_before_deletion() && self.arguments.vault.to_vault => {
-                let selector = ["--cluster", BackupId::cluster_of(id), "--at", BEFORE_DELETION];
-                command_line::command(self.words(), &selector)
-            }
-            Some(id) => command_line::command(self.words(), &["--backup", id]),
-            None => CommandLine::new(self.arguments.words.clone()),
+    fn repeated(&self) -> CommandLine {
+        let (arguments, line) = (self.arguments, self.command());
+        let Some(id) = self.backup.get().filter(|_| arguments.export_file().is_none()) else {
+            return CommandLine::new(arguments.words.clone());
+        };
+        let cluster = BackupId::cluster_of(id);
+        if let Some(window) = self.window.get() {
+            DeletionWindow::remove_from(line).with_first(window.to_args(cluster))
+        } else if arguments.loss.is_some() || arguments.is_before_deletion() && arguments.vault.to_vault {
+            // One backup may lack the last values of soft-deleted secrets.
+            line.without("--backup").with(&["--cluster", cluster])
+        } else {
+            line.without("--at").without("--allow-gap").without("--backup").with(&["--backup", id])
         }
-    }
-
-    /// Returns the user's command with the flags in `selector`, which select another backup.
-    fn command_for_other_backup(&self, selector: &[&str]) -> String {
-        DeletionWindow::remove_from(command_line::command(
-            client::shell::without_deletions(self.words()),
-            selector,
-        ))
-        .to_string()
-    }
-
-    /// Returns the user's arguments, without the positional cluster name or backup ID.
-    fn words(&self) -> Vec<String> {
-        let words = client::shell::without_default_policy(&self.arguments.words);
-        command_line::without_operand(words, self.backup_operand())
     }
 
     /// Returns the positional cluster name or backup ID.

@@ -6,7 +6,7 @@ use proto_types::{BackupId, check_cluster_name};
 use source_kubernetes::restore::ObjectReference;
 
 use super::RestoreArgs;
-use crate::commands::flags::bucket_args::{conflicts_with_file, no_backup_selected};
+use crate::commands::flags::bucket_args::conflicts_with_file;
 
 /// Whether a positional argument names an object. Cluster names and backup IDs have no slash.
 pub(super) fn is_object(operand: &str) -> bool {
@@ -48,16 +48,14 @@ pub(super) fn apply(arguments: &mut RestoreArgs) -> Result<Vec<ObjectReference>>
             }
         }
     }
-    if arguments.cluster.is_none()
-        && arguments.backup.is_none()
-        && arguments.export_file().is_none()
-    {
-        return Err(no_backup_selected(arguments.from.is_some()));
-    }
     let has_service_target =
         arguments.vault.to_vault || arguments.consul.to_consul || arguments.neuvector.to_neuvector;
     let Some(first) = objects.first() else {
         if has_service_target || arguments.to.is_some() || arguments.kubernetes.to_kubernetes {
+            return Ok(objects);
+        }
+        if arguments.deleted {
+            (arguments.kubernetes.to_kubernetes, arguments.is_target_implied) = (true, true);
             return Ok(objects);
         }
         return Err(Error::usage("no restore target is given").with_remedy(

@@ -11,8 +11,9 @@ use bundle::{Item, ItemKind};
 use neuvector_format::{endpoint, is_replaced_rule, is_rule};
 use proto_types::Code;
 use source_http::{SnapshotOrigin, is_record_of};
-pub(crate) use source_kubernetes::selection_history::{defined_namespace, object_name};
-use source_kubernetes::{KubeConnection, ObjectName, is_marked_terminating};
+pub(crate) use source_kubernetes::{defined_namespace, object_name};
+pub(crate) use sources::history::is_deleted;
+use source_kubernetes::{KubeConnection, ObjectName};
 use source_neuvector::is_key;
 use source_neuvector::restore::NeuVectorTarget;
 use source_vault::consul::restore::ConsulTarget;
@@ -224,12 +225,6 @@ pub(crate) fn has_server(targets: &[Box<dyn RestoreTarget>]) -> bool {
 
 fn has_target(targets: &[Box<dyn RestoreTarget>], kind: &str) -> bool {
     targets.iter().any(|target| target.kind() == kind)
-}
-
-/// Returns whether a backup lists an item although it was deleted: a terminating Kubernetes object,
-/// or a Vault secret whose newest version has no value.
-pub(crate) fn is_deleted(item: &Item) -> bool {
-    is_marked_terminating(item) || version_to_restore(item) != RestorableVersion::Whole
 }
 
 /// Returns whether other items of its backup hold a part of an item, such as a rule's position or

@@ -77,10 +77,10 @@ pub(crate) fn offer_intact_items(
         // Unlike the coordinators, a bucket serves a damaged object.
         code => code == Code::Damaged && !context.has_coordinators(),
     };
-    if !is_data_lost || context.observer.accepts_damage() {
+    if !is_data_lost || context.request.accepts_damage {
         return error;
     }
-    let command = context.observer.restore_command(&plain(&failed.id().to_string()));
+    let command = context.backup_command(&plain(&failed.id().to_string()));
     error.and_command(&format!(
         "to restore the intact items and list the others, run `{command} --partial`"
     ))

@@ -2,12 +2,14 @@
 
 use backup::OpenedBackup;
 use backup::restore::{DanglingLink, RestorePlan};
+use bundle::Item;
 
 use super::last_complete::EarlierCompleteBackup;
 use crate::Result;
 use crate::backup::TrustView;
 use crate::restore::selection::missing;
-use crate::restore::{RestoreContext, SnapshotTime, snapshot_time};
+use crate::restore::stops::{self, Stop};
+use crate::restore::{HeldBackup, RestoreContext, SourceAge, ages};
 
 /// The caveats that both the plan and the report show.
 pub(crate) struct PlanCaveats {
@@ -17,7 +19,12 @@ pub(crate) struct PlanCaveats {
     pub(crate) dangling: Vec<DanglingLink>,
     /// Set if a restored source is not complete in the backup.
     pub(crate) complete: Option<EarlierCompleteBackup>,
-    pub(crate) snapshots: Vec<SnapshotTime>,
+    pub(crate) sources: Vec<SourceAge>,
+    /// The selected items that the backup carried over from an earlier one, because it could not read them.
+    pub(crate) carried: Vec<Item>,
+    pub(crate) held: Vec<HeldBackup>,
+    /// Set if the user has to choose before anything is written.
+    pub(crate) stop: Option<Stop>,
 }
 
 impl PlanCaveats {
@@ -35,14 +42,18 @@ impl PlanCaveats {
             true => None,
             false => EarlierCompleteBackup::find(opened, plan.sources(), context.session).await,
         };
-        let snapshots = snapshot_time::find_all(context, opened).await;
-        Ok(Self { trust: TrustView::of(opened), unmet, dangling, complete, snapshots })
+        let (sources, gap) = Box::pin(ages::find(context, opened, plan)).await?;
+        let carried = ages::carried_over(context, opened, plan).await?;
+        let (held, loss) = Box::pin(stops::after_loss(context, opened, plan)).await;
+        // The other stops offer backups by name, and a named backup needs no consent.
+        let stop = stops::access(context, opened, plan).or(gap).or(loss);
+        Ok(Self { trust: TrustView::of(opened), unmet, dangling, complete, sources, carried, held, stop })
     }
 
     /// Returns the notes that precede the plan.
     pub(crate) fn notes(&self, context: &RestoreContext<'_>) -> Vec<String> {
-        let snapshots = self.snapshots.iter().map(|it| it.description.clone());
-        snapshots.chain(self.complete_backup_advice(context)).chain(self.trust.summary()).collect()
+        let ages = self.sources.iter().map(|it| it.describe(context.session));
+        ages.chain(self.complete_backup_advice(context)).chain(self.trust.summary()).collect()
     }
 
     /// Names a complete backup, if a restored source is not complete in this one.

@@ -5,15 +5,16 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use backup::OpenedBackup;
-use backup::history::{self, BackupItems, HistoryItemFilter, last_before_loss};
+use backup::history::{self, HistoryItemFilter, HistoryReader, ItemChangeKind};
+use backup::timeline::{ItemHistories, ItemRuns, Timeline};
 use backup::restore::RestorePlan;
 use backup::store::BackupSelector;
 use backup::text::escape::plain;
-use bundle::{BundleOrigin, Completeness, Item, ItemKey};
+use bundle::{BundleOrigin, Item, ItemKey};
 use proto::v1::ReadPurpose;
 use proto_types::{Code, Sequence};
 use source_vault::{RestorableVersion, version_to_restore};
-use sources::history::{is_undecrypted, shows_decryption};
+use sources::history::RULES;
 
 use crate::backup::find_backup;
 use crate::backup::items::filter::path_of;
@@ -22,8 +23,8 @@ use crate::backup::items::targets::{
 };
 use crate::name_list::first_names;
 use crate::restore::selection::missing::matches_item;
-use crate::restore::selection::search::search_newer;
-use crate::restore::{RestoreContext, origin};
+
+use crate::restore::{RestoreContext, When, origin};
 use crate::shell::quoted;
 use crate::{Error, Result};
 
@@ -54,7 +55,7 @@ pub(crate) async fn attach_last_values(
     let backups = match &context.versions {
         _ if context.backup.is_file() || !has_vault(&context.request.targets) => return Ok(()),
         Some(versions) => versions.server_backups(),
-        None if context.observer.is_before_deletion() => vec![(opened, &context.options)],
+        None if context.request.when == When::BeforeDeletion => vec![(opened, &context.options)],
         None => return Ok(()),
     };
     let mut chosen: Vec<(&OpenedBackup, &Item)> = Vec::new();
@@ -71,13 +72,13 @@ pub(crate) async fn attach_last_values(
     }
     let Some(&(oldest, _)) = chosen.first() else { return Ok(()) };
     let keys: HashSet<_> = chosen.iter().map(|it| it.1.key.clone()).collect();
-    let wanted: HistoryItemFilter =
-        Arc::new(move |item: &Item| keys.contains(&item.key) || shows_decryption(item));
-    let history = search_newer(oldest, context.key, &wanted, context.session).await?;
-    let mut later: BTreeMap<Sequence, Vec<&Item>> = BTreeMap::new();
+    let wanted: HistoryItemFilter = Arc::new(move |item: &Item| keys.contains(&item.key));
+    let timeline = timeline_since(context, oldest, &wanted).await?;
+    let (runs, mut later) = (timeline.version_runs(), BTreeMap::<Sequence, Vec<&Item>>::new());
     for (backup, item) in chosen {
-        let start = backup.info().sequence;
-        for sequence in backups_with_later_values(item, start, &history.seen) {
+        let Some((start, runs)) = timeline.place_of(backup.info().sequence).zip(runs.get(&item.key)) else { continue };
+        for place in backups_with_later_values(&timeline, item, start, runs) {
+            let sequence = timeline.backups[place].info.sequence;
             later.entry(sequence).or_default().push(item);
         }
     }
@@ -109,24 +110,21 @@ pub(crate) async fn attach_last_values(
 
 /// Returns the backups after `start` in which a secret is soft-deleted and has changed, oldest first.
 /// Version numbers cannot rule one out, because they restart if the metadata is deleted. For an entity
-/// or group, returns the first backup that lacks it. `history` is newest first.
-fn backups_with_later_values(
-    item: &Item,
-    start: Sequence,
-    history: &[BackupItems],
-) -> Vec<Sequence> {
+/// or group, returns the first backup that lacks it.
+fn backups_with_later_values(timeline: &Timeline, item: &Item, start: usize, runs: &ItemRuns<'_>) -> Vec<usize> {
     let (mut found, mut last, mut was_deleted) = (Vec::new(), item, false);
-    for backup in history.iter().rev().filter(|it| it.info.sequence > start) {
-        match backup.items.get(&item.key) {
-            Some(record) if is_deleted(record) => {
-                found.extend((!record.same_content(last)).then_some(backup.info.sequence));
-                (last, was_deleted) = (record, true);
+    for run in runs.iter().rev().filter(|it| it.first < start) {
+        if run.change == ItemChangeKind::Deleted {
+            let is_complete = |at: &usize| timeline.backups[*at].source_status(&item.key.source) == Some(&bundle::Completeness::Complete);
+            match (run.last..=run.first).rev().find(is_complete) {
+                Some(place) if is_identity(item) => return vec![place],
+                proof => was_deleted |= proof.is_some(),
             }
-            Some(record) if !was_deleted && record.same_value(item) => {}
-            None if !lacks(backup, item) => {}
-            None if is_identity(item) => return vec![backup.info.sequence],
-            None => was_deleted = true,
-            Some(_) => break,
+        } else if is_deleted(run.item) {
+            found.extend((!run.item.same_content(last)).then_some(run.first));
+            (last, was_deleted) = (run.item, true);
+        } else if was_deleted || !run.item.same_value(item) {
+            break;
         }
     }
     found
@@ -149,27 +147,32 @@ fn successor_warning(backup: &OpenedBackup, key: &ItemKey) -> Option<String> {
     )))
 }
 
-/// Returns whether a backup shows that the item did not exist.
-fn lacks(backup: &BackupItems, item: &Item) -> bool {
-    let mut statuses = backup.source_statuses.iter().filter(|it| it.source == item.key.source);
-    backup.items.get(&item.key).is_none()
-        && !is_undecrypted(backup.items.of_source(&item.key.source))
-        && statuses.any(|it| it.state == Completeness::Complete)
+/// Reads the timeline from `oldest` to the newest backup.
+async fn timeline_since(context: &RestoreContext<'_>, oldest: &OpenedBackup, wanted: &HistoryItemFilter) -> Result<Timeline> {
+    let (repository, info) = (context.session.repository()?, oldest.info());
+    let mut backups = repository.backup_infos(&info.cluster_name, Some(info.committed_ms)).await?;
+    backups.retain(|it| it.sequence >= info.sequence);
+    let heads = repository.heads()?;
+    let reader = HistoryReader::with(oldest, vec![context.key.opener()], &heads);
+    let (bar, progress) = context.session.manifest_progress();
+    let read = backup::timeline::read(&reader, &backups, (wanted, None), &RULES, &progress).await;
+    bar.finish();
+    let (timeline, unread) = read?;
+    for (backup, reason) in unread {
+        context.session.observer().warn(&format!("cannot check backup {backup} for newer items: {reason}"));
+    }
+    Ok(timeline)
 }
 
-async fn find(
-    context: &RestoreContext<'_>,
-    opened: &OpenedBackup,
-    wanted: &HistoryItemFilter,
-) -> Result<Option<Sequence>> {
-    let history = search_newer(opened, context.key, wanted, context.session).await?;
-    for (backup, reason) in &history.unread {
-        context
-            .session
-            .observer()
-            .warn(&format!("cannot check backup {backup} for newer items: {reason}"));
-    }
-    Ok(last_before_loss(&history.seen))
+/// Returns the newest backup if it has any `wanted` item, or else the one before their last deletion.
+async fn find(context: &RestoreContext<'_>, opened: &OpenedBackup, wanted: &HistoryItemFilter) -> Result<Option<Sequence>> {
+    let timeline = timeline_since(context, opened, wanted).await?;
+    let histories = ItemHistories::new(&timeline);
+    let place = match histories.runs.values().any(|runs| timeline.is_live(&runs[0])) {
+        true => Some(0),
+        false => histories.events(&histories.lost_versions(&**wanted)).first().and_then(|it| it.before(&timeline)),
+    };
+    Ok(place.map(|it| timeline.backups[it].info.sequence).filter(|it| *it > opened.info().sequence))
 }
 
 async fn open(

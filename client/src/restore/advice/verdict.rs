@@ -5,11 +5,13 @@ use backup::restore::{
     FailureReason, ItemOutcome, ItemReport, RestoreOutcome, RestoreVerdict, TargetReport,
 };
 use backup::text::escape::plain;
+use bundle::Item;
 use proto_types::{BackupId, Code, count};
 
 use crate::backup::status_word;
 use crate::restore::RestoreContext;
 use crate::restore::selection::terminating;
+use crate::restore::when::titles;
 use crate::{Error, Result};
 
 /// Fails unless the restore or the preview succeeded. `advice` names a complete backup.
@@ -17,10 +19,20 @@ pub(crate) async fn check(
     context: &RestoreContext<'_>,
     opened: &OpenedBackup,
     outcome: &RestoreOutcome<'_>,
-    advice: Option<String>,
+    (carried, advice): (&[Item], Option<String>),
 ) -> Result<()> {
     let cluster = plain(&opened.info().cluster_name);
     Err(match &outcome.verdict {
+        RestoreVerdict::Restored if !carried.is_empty() => {
+            let message = format!(
+                "the restore finished, but {} may be outdated, because the agent could not read them and kept \
+                 earlier versions: {}",
+                count(carried.len() as u64, "item"),
+                titles(carried)
+            );
+            let history = "run `strongroom history NAME` to see when an item was last read";
+            Error::new(Code::Partial, message).with_remedy(advice.unwrap_or_else(|| history.to_owned()))
+        }
         RestoreVerdict::Restored | RestoreVerdict::Previewed => return Ok(()),
         RestoreVerdict::SkippedTerminating { is_everything } => {
             let paths = terminating::skipped(&outcome.plan);

@@ -2,60 +2,55 @@
 //! versions. Whatever a user might expect and does not get is named.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
-use std::sync::{Arc, Mutex};
 
-use backup::diff::ItemPlaintext;
-use backup::history::{HistoryItemFilter, HistoryReader};
-use backup::source::loss::{Comparison, Damage};
+use backup::history::UnreadBackups;
 use backup::text::escape::plain;
+use backup::timeline::{
+    Aftermath, Event, ItemHistories, LostItems, LostVersion, PAUSE_MILLIS, Timeline, cover,
+};
 use bundle::{Completeness, Item, ItemKey, ItemKind};
-use proto_types::{BackupId, Code, LogTime, Sequence, count, lock};
-use source_kubernetes::selection_history::SelectionPart;
-use source_kubernetes::{CLUSTER_ITEM, KindCatalog, ObjectFilter};
-use sources::history::Timeline;
+use proto_types::{BackupId, Code, LogTime, Sequence, count};
+use source_kubernetes::ObjectFilter;
 
-use super::deletion_caveats::{DeletionCaveat, DeletionsView, titles};
+use super::deletion_caveats::{DeletionCaveat, DeletionsView};
+use super::history::{self, needs_decrypted};
 use super::loss::RecordedLoss;
-use super::lost_versions::{Aftermath, ItemHistories, LostVersion, cover};
-use super::parts::{needs_decrypted, selection_parts};
 use crate::backup::compare::undecrypted::UndecryptedBackups;
 use crate::backup::items::filter::path_of;
 use crate::backup::items::targets::{
-    defined_namespace, has_cluster, is_deleted, is_replaced, is_spread, object_name, pattern,
-    rule_key, target_of, usual_target_flag,
+    defined_namespace, has_cluster, is_replaced, is_spread, object_name, rule_key, target_of,
+    usual_target_flag, vault_storage_folder,
 };
 use crate::backup::{BackupLocation, UnreadView};
 use crate::name_list::first_names;
-use crate::restore::RestoreContext;
-use crate::restore::deletion_window::DeletionWindow;
+use crate::restore::ages::{self, SourceAge};
+use crate::restore::choice::{self, Choice, ChoiceReason};
+use crate::restore::{DeletionWindow, RestoreContext, When};
 use crate::shell::quoted;
 use crate::{Error, Result, datetime};
 
 /// Deletions that are further apart are separate groups.
-const GROUP_GAP_MILLIS: u64 = 600_000;
+const GROUP_GAP_MILLIS: u64 = 2 * PAUSE_MILLIS;
 /// For how long before a loss other deletions in its namespaces or folders are named.
 const LOSS_LEAD_MILLIS: u64 = 3_600_000;
-/// Maximum number of groups, or of items, that a suggested command line covers.
-const SUGGESTED_MAX: usize = 10;
-/// Maximum number of changes before a deletion that are checked for having spoiled the object.
-const SPOILING_STEPS_MAX: usize = 3;
+/// The period before the newest backup whose deletions count as recent.
+const RECENT_MILLIS: u64 = 24 * 3_600_000;
+/// Maximum number of events that are offered.
+const OFFERED_MAX: usize = 10;
 
-/// Deletions that followed each other closely.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DeletionGroup {
-    pub window: DeletionWindow,
-    /// Its time and its items.
-    pub description: String,
-}
-
-/// The items to restore, by the backup that has their versions. The newest backup comes first.
-pub(crate) struct LostItems {
+/// The versions to restore, by the backup that has them. The newest backup comes first.
+pub(crate) struct ChosenVersions {
     pub(super) backups: Vec<(Sequence, Vec<Item>)>,
     pub(super) loss: Option<RecordedLoss>,
     pub(super) view: DeletionsView,
+    pub(super) ages: Vec<SourceAge>,
+    /// The items that no backup with their version has read.
+    pub(super) carried: Vec<Item>,
+    /// The exact period of the deletions.
+    pub(super) window: Option<DeletionWindow>,
 }
 
-impl LostItems {
+impl ChosenVersions {
     pub(crate) fn newest_backup(&self) -> Option<Sequence> {
         self.backups.first().map(|it| it.0)
     }
@@ -65,140 +60,79 @@ impl LostItems {
 struct History<'a> {
     context: &'a RestoreContext<'a>,
     cluster: &'a str,
-    reader: &'a HistoryReader<'a>,
+    lost: &'a LostItems<'a>,
     timeline: &'a Timeline,
+    window: DeletionWindow,
+    loss: Option<&'a RecordedLoss>,
 }
 
 /// Returns the items that the restore's window or loss selects, or `None` if it has neither.
-pub(crate) async fn find(context: &RestoreContext<'_>) -> Result<Option<LostItems>> {
+pub(crate) async fn find(context: &RestoreContext<'_>) -> Result<Option<ChosenVersions>> {
     let (session, request) = (context.session, &context.request);
-    let (window, id) = (context.observer.selected_deletions(), context.observer.selected_loss());
-    let cluster = match context.backup {
-        _ if window.is_none() && id.is_none() => return Ok(None),
-        BackupLocation::Fleet { cluster, .. } => cluster,
-        BackupLocation::File { .. } => return Err(Error::usage("an export file has no history")),
+    let (mut window, id) = match request.when {
+        When::Deleted(window) => (window, None),
+        When::Loss(id) => (DeletionWindow::default(), Some(id)),
+        When::Location | When::BeforeDeletion => return Ok(None),
     };
+    let BackupLocation::Fleet { cluster, .. } = context.backup else {
+        return Err(Error::usage("an export file has no history"));
+    };
+    let start = window.since.map(|it| it.minus_millis(GROUP_GAP_MILLIS));
+    let backups = history::open(session, context.key, cluster, start).await?;
+    let (infos, reader) = (&backups.infos, backups.reader(std::slice::from_ref(context.key), 1));
     let loss = match id {
-        Some(id) => Some(RecordedLoss::find(context, cluster, id).await?),
+        Some(id) => Some(RecordedLoss::find(context, &backups.opened, id).await?),
         None => None,
     };
-    let start = loss.as_ref().map(|it| it.start_time.minus_millis(LOSS_LEAD_MILLIS));
-    let start = start.or(window.map(|it| it.since.minus_millis(GROUP_GAP_MILLIS)));
-    let (repository, keys) = (session.repository()?, std::slice::from_ref(context.key));
-    let heads = Mutex::new(repository.heads()?);
-    let backups = repository.open_history(cluster, start, keys, &heads).await?;
-    repository.save_heads(&mut lock(&heads))?;
-    let (reader, mut catalog) = (backups.reader(keys, 1), KindCatalog::default());
-    catalog.add_backup(&backups.opened).await?;
-    if !catalog.is_empty() && !context.options.choice.selects_everything()
-        || !request.objects.names.is_empty()
-    {
-        catalog.add_history(&reader, &backups.infos).await?;
-    }
-    let parts = Arc::new(selection_parts(request, &backups.opened, &catalog)?);
-    let source = loss.as_ref().map(|it| it.finding.subject.clone());
-    let is_named: HistoryItemFilter = {
-        let parts = parts.clone();
-        Arc::new(move |item| {
-            source.as_ref().is_none_or(|it| *it == item.key.source)
-                && parts.iter().any(|it| it.matches_name(item))
-        })
+    // An item that is named, or one old deletion, can be anywhere in the history.
+    let mut start = match &loss {
+        Some(loss) => {
+            let before = infos.iter().find(|it| it.sequence.get() <= loss.start);
+            before.map(|it| it.committed_ms.minus_millis(LOSS_LEAD_MILLIS))
+        }
+        None if start.is_some() || !request.objects.names.is_empty() || !request.include.is_empty() => start,
+        None => Some(window.until.unwrap_or(infos[0].committed_ms).minus_millis(RECENT_MILLIS)),
     };
-    // Other items matter if they terminate, or identify an owner or Vault's storage.
-    let named = is_named.clone();
-    let tracked: HistoryItemFilter = Arc::new(move |item| {
-        named(item)
-            || is_deleted(item)
-            || item.kind == ItemKind::Record
-            || item.key.path == CLUSTER_ITEM
-            || item.key.path.starts_with(b"core/Namespace/")
-    });
-    let (bar, progress) = session.manifest_progress();
-    let read =
-        sources::history::timeline(&reader, &backups.infos, (&tracked, start), &progress).await;
-    bar.finish();
-    let (timeline, mut unread) = read?;
-    repository.take_removed(cluster, &mut unread).await?;
+    loop {
+        let end = infos.partition_point(|it| start.is_none_or(|start| it.committed_ms >= start));
+        let read = &infos[..infos.len().min(end + 1)];
+        let selection = history::selection(request, &reader, read).await?;
+        let (timeline, mut unread) = history::read(session, &reader, read, &selection).await?;
+        session.repository()?.take_removed(cluster, &mut unread).await?;
+        let mut histories = ItemHistories::new(&timeline);
+        histories.counts_dropped_sources = loss.is_some();
+        let mut lost = LostItems::find(&reader, histories, &selection).await?;
+        let unclear = if loss.is_none() { mark_replaced(&mut lost).await? } else { Vec::new() };
+        let history = History { context, cluster, lost: &lost, timeline: &timeline, window, loss: loss.as_ref() };
+        if loss.is_none() && window.since.is_none() {
+            match history.recent_window()? {
+                None if read.len() < infos.len() => {
+                    start = None;
+                    continue;
+                }
+                None => return Err(history.nothing_to_restore(&unread)),
+                Some(named) => window = named,
+            }
+        }
+        let chosen = History { window, ..history }.choose(&unread, unclear).await?;
+        return Ok(Some(ChosenVersions { loss, ..chosen }));
+    }
+}
 
-    let history = History { context, cluster, reader: &reader, timeline: &timeline };
-    let mut histories = ItemHistories::new(&timeline, loss.is_some());
-    let mut versions = histories.lost_versions(&*is_named);
-    if histories.has_terminating() {
-        history.find_owners(&mut histories, &versions).await?;
-        versions = histories.lost_versions(&*is_named);
-    }
-    history.skip_spoiled(&mut versions).await?;
+/// Turns a change into a deletion if a new rule took the ID of a deleted one between two backups.
+/// Returns the changes that may be either.
+async fn mark_replaced<'t>(lost: &mut LostItems<'t>) -> Result<Versions<'t>> {
+    let is_changed_rule = |it: &LostVersion<'_>| it.successor.is_some() && rule_key(it.item).is_some();
+    let contents = lost.sides(&Vec::from_iter(lost.versions.iter().filter(|it| is_changed_rule(it)))).await?;
     let mut unclear = Vec::new();
-    if loss.is_none() {
-        unclear = history.mark_replaced(&mut versions).await?;
-        versions.retain(|it| it.successor.is_none());
-        history.mark_restored(&mut versions).await?;
-    }
-    let (mut versions, mut unreadable) = history.filter_contents(versions, &parts).await?;
-    let is_inside = |place: usize| match (&loss, window) {
-        (Some(loss), _) => loss.has(timeline.backups[place].info.sequence),
-        (_, window) => window.is_some_and(|it| timeline.is_within(place, it.since, it.until)),
-    };
-    let first = (0..timeline.backups.len()).rfind(|place| is_inside(*place)).map_or(0, |it| it + 1);
-    unread.retain(|(sequence, _)| {
-        timeline.backups.get(first).is_none_or(|it| *sequence > it.info.sequence)
-    });
-    let unread = unread.into_iter().map(|(sequence, reason)| UnreadView {
-        point: BackupId::new(cluster, sequence).to_string(),
-        reason,
-    });
-    let mut view = DeletionsView {
-        items: 0,
-        points: Vec::new(),
-        caveats: Vec::new(),
-        unread: unread.collect(),
-    };
-    for period in &timeline.undecrypted_periods() {
-        // The deletions of the period show in the backup that follows it.
-        let mut places = period.places.start().saturating_sub(1)..=*period.places.end();
-        let mut statuses = timeline.backups[*period.places.start()].source_statuses.iter();
-        if statuses.any(|it| it.source == period.source && needs_decrypted(request, it))
-            && loss.as_ref().is_none_or(|it| it.finding.subject == period.source)
-            && places.any(&is_inside)
-        {
-            let backups = UndecryptedBackups::of(&timeline, period);
-            let before = timeline.backups.get(period.places.end() + 1).map(|it| {
-                plain(&format!(
-                    ". For the versions from before that time, use --backup {}",
-                    it.info.id()
-                ))
-            });
-            session.observer().warn(&(backups.warning() + &before.unwrap_or_default()));
-            let point = backups.newest.id().to_string();
-            view.unread.push(UnreadView { point, reason: backups.cause() });
+    for (version, sides) in lost.versions.iter_mut().filter(|it| is_changed_rule(it)).zip(contents) {
+        match sides.and_then(|[old, new]| is_replaced(version.item, &old, &new)) {
+            Some(true) => version.successor = None,
+            Some(false) => {}
+            None => unclear.push(version.clone()),
         }
     }
-    unreadable.retain(|it| is_inside(it.shown));
-    view.add(context, DeletionCaveat::Unreadable, &items(&unreadable), "");
-    unclear.retain(|it| is_inside(it.shown) && it.aftermath == Aftermath::Different);
-    history.name_other_versions(&items(&unclear), &mut view);
-    // Helm prunes a release's history in every upgrade.
-    let mut revisions: Vec<_> = versions
-        .extract_if(.., |it| !history.names_items() && histories.has_later_revision(it.item))
-        .collect();
-    revisions.retain(|it| is_inside(it.shown) && it.successor.is_none());
-    view.add(context, DeletionCaveat::EarlierRevision, &items(&revisions), "");
-    // Vault deletes a token's keys to revoke it, and part of its storage would be inconsistent.
-    if loss.is_none() {
-        let mut storage = histories.extract_vault_storage(&mut versions);
-        storage.retain(|it| is_inside(it.shown) && target_of(&request.targets, it.item).is_some());
-        let advice = ". If Vault has lost its data, restore its folder from one backup";
-        view.add(context, DeletionCaveat::VaultStorage, &items(&storage), advice);
-    }
-    let (inside, outside): (Vec<_>, Vec<_>) =
-        versions.into_iter().partition(|it| is_inside(it.shown));
-    let chosen = match (&loss, window) {
-        (Some(loss), _) => history.select_loss(loss, (inside, outside), &mut view).await?,
-        (_, Some(window)) => history.select_window(window, (inside, outside), &mut view)?,
-        _ => Vec::new(),
-    };
-    let backups = history.finish(chosen, loss.as_ref(), &mut view)?;
-    Ok(Some(LostItems { backups, loss, view }))
+    Ok(unclear)
 }
 
 fn items<'t>(versions: &[LostVersion<'t>]) -> Vec<&'t Item> {
@@ -209,186 +143,151 @@ type Versions<'t> = Vec<LostVersion<'t>>;
 
 impl<'a> History<'a> {
     fn time(&self, place: usize) -> LogTime {
-        self.timeline.backups[place].info.committed_ms
+        self.timeline.time(place)
     }
 
-    /// Reads each item from the backup with the given index. An unreadable one is `None`.
-    async fn contents(
-        &self,
-        items: impl Iterator<Item = (usize, &Item)>,
-    ) -> Result<Vec<Option<ItemPlaintext>>> {
-        let items: Vec<_> =
-            items.map(|(place, item)| (&self.timeline.backups[place].info, item)).collect();
-        Ok(self.reader.contents(&items).await?.into_iter().map(std::result::Result::ok).collect())
+    /// Returns whether a backup may show deletions of the window.
+    fn is_inside(&self, place: usize) -> bool {
+        match self.loss {
+            Some(loss) => loss.has(self.timeline.backups[place].info.sequence),
+            None => self.timeline.is_within(place, self.window.since.unwrap_or_default(), self.window.until),
+        }
     }
 
-    async fn find_owners(
-        &self,
-        histories: &mut ItemHistories<'a>,
-        versions: &[LostVersion<'a>],
-    ) -> Result<()> {
-        let objects = versions.iter().filter(|it| it.successor.is_none()).filter_map(|it| {
-            Some((
-                *it.places.as_ref()?.start(),
-                it.item,
-                sources::kind_of_object(it.item)?.loss.objects?,
-            ))
+    /// Returns whether a target takes an item. Without a named target, each event has its own.
+    fn has_target(&self, item: &Item) -> bool {
+        let request = &self.context.request;
+        request.is_target_implied || target_of(&request.targets, item).is_some()
+    }
+
+    /// Returns a test for the Consul keys in which a Vault stores its data. Vault deletes a token's keys to
+    /// revoke it, and part of its storage would be inconsistent.
+    fn vault_storage(&self) -> impl Fn(&Item) -> bool {
+        let runs = self.lost.histories.runs.iter();
+        let folders = Vec::from_iter(runs.filter_map(|(key, runs)| Some((&key.source, vault_storage_folder(runs[0].item)?))));
+        move |item| folders.iter().any(|it| *it.0 == item.key.source && item.key.path.starts_with(it.1))
+    }
+
+    /// Handles a request without a start. Returns the window of the last deletions of named items, or `None` if
+    /// nothing was deleted. Otherwise, fails with the events to choose from.
+    fn recent_window(&self) -> Result<Option<DeletionWindow>> {
+        let is_stored = self.vault_storage();
+        let open = self.lost.deletions().filter(|it| {
+            self.is_inside(it.shown) && !it.is_back() && self.has_target(it.item) && !is_stored(it.item)
         });
-        let objects: Vec<_> = objects.collect();
-        let contents = self.contents(objects.iter().map(|it| (it.0, it.1))).await?;
-        for ((_, item, rules), content) in objects.into_iter().zip(contents) {
-            histories
-                .owners
-                .extend(content.map(|it| (&item.key, (rules.owners)(&item.key.path, &it))));
+        let open = Vec::from_iter(open);
+        let last = HashMap::<_, _>::from_iter(open.iter().map(|it| (&it.item.key, (*it).clone())));
+        if !last.is_empty() && last.keys().all(|key| self.context.request.names(&key.path)) {
+            return Ok(Some(self.window_of(&Vec::from_iter(last.into_values()), true)));
         }
-        Ok(())
+        let mut events = self.lost.histories.events(open);
+        let end = self.window.until.unwrap_or_else(|| self.time(0));
+        let recent = events.iter().filter(|it| end.millis_since(it.until) <= RECENT_MILLIS).count();
+        events.truncate(recent.max(1));
+        match &events[..] {
+            [] => Ok(None),
+            _ => Err(self.choice_error("choose one of the recent deletions", &events)),
+        }
     }
 
-    /// Takes each deleted object back to before the changes that had already spoiled it.
-    async fn skip_spoiled(&self, versions: &mut [LostVersion<'a>]) -> Result<()> {
-        // The index of a deletion, and that of a change which leads up to it. Newer changes come first.
-        let mut steps = Vec::new();
-        for (deleted, version) in versions.iter().enumerate().filter(|it| it.1.successor.is_none())
-        {
-            let Some(rules) = sources::kind_of_object(version.item).and_then(|it| it.loss.objects)
-            else {
-                continue;
+    fn choice_error(&self, problem: &str, events: &[Event<'a>]) -> Error {
+        let mut choices = self.context.event_choices(self.timeline, events);
+        let omitted = choices.drain(choices.len().min(OFFERED_MAX)..).count();
+        let all = Vec::from_iter(events.iter().flat_map(|it| it.versions.iter().cloned()));
+        if events.len() > 1 && all.iter().all(|it| target_of(&self.context.request.targets, it.item).is_some()) {
+            let command = self.context.window_command(self.window_of(&all, true).to_args(self.cluster));
+            let backup = &self.timeline.backups[events[0].before(self.timeline).unwrap_or(0)].info;
+            let description = format!("all {} deletions, {}", events.len(), count(all.len() as u64, "item"));
+            choices.push(Choice::new(ChoiceReason::Deletion, backup, &description, command));
+        }
+        let problem = match omitted {
+            0 => problem.to_owned(),
+            _ => format!("{problem}. To list {omitted} earlier ones, pass --until TIME"),
+        };
+        choice::needed(&format!("{problem}. {}", self.horizon()), choices)
+    }
+
+    /// Says until when deletions are known.
+    fn horizon(&self) -> String {
+        let sources = self.timeline.backups.iter().take(1).flat_map(|it| &it.source_statuses);
+        let sources = sources.map(|it| &it.source).filter(|it| self.is_selected(it));
+        let readings = sources.map(|it| ages::describe(it, self.timeline.backups[0].reading(it), self.context.session));
+        format!("Later deletions are unknown: {}", Vec::from_iter(readings).join(", "))
+    }
+
+    fn is_selected(&self, source: &String) -> bool {
+        let only = self.context.request.source.as_ref().or(self.loss.map(|it| &it.finding.subject));
+        only.is_none_or(|it| it == source)
+    }
+
+    /// Returns a view with the parts of the window that are unknown, and warns about them.
+    fn view(&self, unread: &UnreadBackups) -> DeletionsView {
+        let (timeline, observer) = (self.timeline, self.context.session.observer());
+        let first = (0..timeline.backups.len()).rfind(|place| self.is_inside(*place)).map_or(0, |it| it + 1);
+        let unread = unread.iter().filter(|it| timeline.backups.get(first).is_none_or(|older| it.0 > older.info.sequence));
+        let unread = unread.map(|(sequence, reason)| UnreadView {
+            point: BackupId::new(self.cluster, *sequence).to_string(),
+            reason: reason.clone(),
+        });
+        let mut view = DeletionsView { items: 0, points: Vec::new(), caveats: Vec::new(), unread: unread.collect() };
+        for period in &timeline.undecrypted_periods() {
+            // The deletions of the period show in the backup that follows it.
+            let mut places = period.places.start().saturating_sub(1)..=*period.places.end();
+            let mut statuses = timeline.backups[*period.places.start()].source_statuses.iter();
+            let matters = |it: &bundle::SourceStatus| {
+                it.source == period.source && self.is_selected(&it.source) && needs_decrypted(&self.context.request, it)
             };
-            let earlier = versions[..deleted].iter().enumerate().rev();
-            let earlier = earlier
-                .take_while(|(_, it)| it.item.key == version.item.key && it.successor.is_some());
-            steps.extend(
-                earlier.take(SPOILING_STEPS_MAX).map(|(changed, _)| (deleted, changed, rules)),
-            );
-        }
-        let contents = self.sides(steps.iter().map(|it| &versions[it.1])).await?;
-        let mut finished = None;
-        for ((deleted, changed, rules), sides) in steps.into_iter().zip(contents) {
-            let LostVersion { item, places, aftermath, .. } = versions[changed].clone();
-            match finished != Some(deleted)
-                && sides.is_some_and(|[old, new]| (rules.is_spoiled)(&item.key.path, &old, &new))
-            {
-                true => {
-                    versions[deleted] = LostVersion {
-                        item,
-                        places,
-                        aftermath,
-                        precedes_spoiling: true,
-                        ..versions[deleted].clone()
-                    }
-                }
-                false => finished = Some(deleted),
+            if statuses.any(matters) && places.any(|it| self.is_inside(it)) {
+                let backups = UndecryptedBackups::of(timeline, period);
+                let before = timeline.backups.get(period.places.end() + 1).map(|it| {
+                    plain(&format!(". For the versions from before that time, use --backup {}", it.info.id()))
+                });
+                observer.warn(&(backups.warning() + &before.unwrap_or_default()));
+                view.unread.push(UnreadView { point: backups.newest.id().to_string(), reason: backups.cause() });
             }
         }
-        Ok(())
-    }
-
-    /// Turns a change into a deletion if a new rule took the ID of a deleted one between two backups.
-    /// Returns the changes that may be either.
-    async fn mark_replaced(&self, versions: &mut [LostVersion<'a>]) -> Result<Versions<'a>> {
-        let is_changed_rule =
-            |it: &LostVersion<'_>| it.successor.is_some() && rule_key(it.item).is_some();
-        let changes =
-            Vec::from_iter((0..versions.len()).filter(|at| is_changed_rule(&versions[*at])));
-        let contents = self.sides(changes.iter().map(|at| &versions[*at])).await?;
-        let mut unclear = Vec::new();
-        for (at, sides) in changes.into_iter().zip(contents) {
-            let version = &mut versions[at];
-            match sides.and_then(|[old, new]| is_replaced(version.item, &old, &new)) {
-                Some(true) => version.successor = None,
-                Some(false) => {}
-                None => unclear.push(version.clone()),
-            }
+        let newest = timeline.backups.iter().take(1).flat_map(|it| &it.source_statuses);
+        for status in newest.filter(|it| it.state != Completeness::Complete && self.is_selected(&it.source)) {
+            observer.warn(&plain(&format!(
+                "source {} is not complete in the newest backup, so its latest deletions may be unknown",
+                status.source
+            )));
         }
-        Ok(unclear)
+        view
     }
 
-    /// Recognizes the objects that a restore has recreated with other bytes, or replaced on purpose.
-    async fn mark_restored(&self, versions: &mut [LostVersion<'a>]) -> Result<()> {
-        let recreated = versions.iter_mut().filter(|it| it.aftermath == Aftermath::Different);
-        let recreated = Vec::from_iter(recreated.filter_map(|it| {
-            let rules = sources::kind_of_object(it.item)?.loss.objects?;
-            Some(([(*it.places.as_ref()?.start(), it.item), it.current?], rules, it))
-        }));
-        let sides = Vec::from_iter(recreated.iter().flat_map(|it| it.0));
-        let contents = self.contents(sides.into_iter()).await?;
-        for ((_, rules, version), sides) in recreated.into_iter().zip(contents.chunks(2)) {
-            if let [Some(old), Some(new)] = sides
-                && (rules.is_restored)(&version.item.key.path, old, new)
-            {
-                version.aftermath = Aftermath::Same;
-            }
+    /// Chooses the versions of the window or the loss.
+    async fn choose(&self, unread: &UnreadBackups, mut unclear: Versions<'a>) -> Result<ChosenVersions> {
+        let (context, lost, mut view) = (self.context, self.lost, self.view(unread));
+        let unreadable = lost.unreadable.iter().filter(|it| self.is_inside(it.shown));
+        view.add(context, DeletionCaveat::Unreadable, &Vec::from_iter(unreadable.map(|it| it.item)), "");
+        unclear.retain(|it| self.is_inside(it.shown) && it.aftermath == Aftermath::Different);
+        self.name_other_versions(&items(&unclear), &mut view);
+
+        let is_candidate = |it: &&LostVersion<'_>| match self.loss {
+            Some(loss) => it.item.key.source == loss.finding.subject,
+            None => it.successor.is_none(),
+        };
+        let versions = lost.versions.iter().filter(is_candidate).cloned();
+        let (inside, outside): (Vec<_>, Vec<_>) = versions.partition(|it| self.is_inside(it.shown));
+        let chosen = match self.loss {
+            Some(loss) => self.select_loss(loss, (inside, outside), &mut view).await?,
+            None => self.select_window((inside, outside), &mut view)?,
+        };
+        if chosen.is_empty() {
+            view.require_complete()?;
+            return Err(self.nothing_matches());
         }
-        // Once a PVC has its earlier volume again, its later versions were only temporary substitutes.
-        let mut reattached = None;
-        for version in versions {
-            let is_claim =
-                object_name(version.item).is_some_and(|it| it.kind.is("", "PersistentVolumeClaim"));
-            if reattached == Some(&version.item.key) {
-                version.aftermath = Aftermath::Same;
-            } else if is_claim && version.aftermath == Aftermath::Same {
-                reattached = Some(&version.item.key);
-            }
-        }
-        Ok(())
-    }
-
-    /// Reads the old and the new content of each change, if both are readable.
-    async fn sides<'v>(
-        &self,
-        changes: impl Iterator<Item = &'v LostVersion<'v>>,
-    ) -> Result<Vec<Option<[ItemPlaintext; 2]>>> {
-        let sides = changes
-            .flat_map(|it| [(it.shown + 1, it.item), (it.shown, it.successor.unwrap_or(it.item))]);
-        let mut contents = self.contents(sides).await?.into_iter();
-        Ok(std::iter::from_fn(|| Some(contents.next()?.zip(contents.next()?).map(Into::into)))
-            .collect())
-    }
-
-    /// Returns the versions that pass the filters on contents, and those that cannot be read.
-    async fn filter_contents(
-        &self,
-        versions: Versions<'a>,
-        parts: &[SelectionPart],
-    ) -> Result<(Versions<'a>, Versions<'a>)> {
-        if !parts.iter().any(|part| part.choice.needs_content()) {
-            return Ok((versions, Vec::new()));
-        }
-        let place =
-            |it: &LostVersion<'_>| it.places.as_ref().map_or(it.shown, |places| *places.start());
-        let contents = self.contents(versions.iter().map(|it| (place(it), it.item))).await?;
-        let (mut passed, mut unreadable) = (Vec::new(), Vec::new());
-        for (version, content) in versions.into_iter().zip(contents) {
-            let passes = |content: &[u8]| {
-                parts
-                    .iter()
-                    .any(|it| it.matches_name(version.item) && it.choice.matches_content(content))
-            };
-            match content {
-                Some(content) if passes(&content) => passed.push(version),
-                Some(_) => {}
-                None => unreadable.push(version),
-            }
-        }
-        Ok((passed, unreadable))
-    }
-
-    /// Returns whether an object comes and goes in normal operation, as a Job does, and the user has
-    /// not asked for it.
-    fn is_transient(&self, item: &Item) -> bool {
-        sources::kind_of_object(item).is_some_and(|kind| (kind.loss.comparison)(item).is_none())
-            && ObjectFilter::helm_release_of(item).is_none()
-            && !self.names_items()
-    }
-
-    /// Returns whether the user has selected items by name, kind or pattern.
-    fn names_items(&self) -> bool {
-        let (request, query) = (&self.context.request, &self.context.request.objects);
-        !query.names.is_empty() || !query.kinds.is_empty() || !request.include.is_empty()
+        Ok(self.finish(chosen, view))
     }
 
     /// Removes and reports the versions that no target can restore, or that must not run again.
     fn keep_restorable(&self, versions: &mut Versions<'a>, view: &mut DeletionsView) {
+        // Helm prunes a release's history in every upgrade.
+        let is_revision = |it: &Item| self.lost.is_routine(it) && !self.lost.histories.is_transient(it);
+        let mut revisions: Vec<_> = versions.extract_if(.., |it| is_revision(it.item)).collect();
+        revisions.retain(|it| it.successor.is_none());
+        view.add(self.context, DeletionCaveat::EarlierRevision, &items(&revisions), "");
         // A Job leaves the backups when it finishes, so only one that went with its namespace was running.
         let namespaces: HashSet<(String, usize)> = versions
             .iter()
@@ -400,7 +299,7 @@ impl<'a> History<'a> {
                 .is_some_and(|name| namespaces.contains(&(name, it.shown)))
         };
         let runs: Vec<_> = versions
-            .extract_if(.., |it| self.is_transient(it.item) && !is_interrupted(it))
+            .extract_if(.., |it| self.lost.is_routine(it.item) && !is_interrupted(it))
             .collect();
         view.add(
             self.context,
@@ -411,7 +310,7 @@ impl<'a> History<'a> {
         let unknown: Vec<_> = versions.extract_if(.., |it| it.places.is_none()).collect();
         view.add(self.context, DeletionCaveat::Unreadable, &items(&unknown), "");
         let others: Vec<_> = versions
-            .extract_if(.., |it| target_of(&self.context.request.targets, it.item).is_none())
+            .extract_if(.., |it| !self.has_target(it.item))
             .collect();
         let mut others = items(&others);
         others.retain(|it| it.kind != ItemKind::Directory);
@@ -421,15 +320,6 @@ impl<'a> History<'a> {
             let advice = format!(". Restore them with {}", flag(own[0]));
             view.add(self.context, DeletionCaveat::OtherTarget, own, &advice);
         }
-    }
-
-    /// Splits deletions into those that followed each other closely. The oldest come first.
-    fn groups<'v>(&self, versions: &'v mut Versions<'a>) -> Vec<&'v [LostVersion<'a>]> {
-        versions.sort_by_key(|it| std::cmp::Reverse(it.shown));
-        let is_close = |a: &LostVersion<'_>, b: &LostVersion<'_>| {
-            self.time(b.shown).millis_since(self.time(a.shown)) <= GROUP_GAP_MILLIS
-        };
-        versions.chunk_by(is_close).collect()
     }
 
     fn name_other_versions(&self, items: &[&Item], view: &mut DeletionsView) {
@@ -445,7 +335,7 @@ impl<'a> History<'a> {
     fn window_of(&self, versions: &[LostVersion<'_>], takes_all_groups: bool) -> DeletionWindow {
         let times = || versions.iter().map(|it| self.time(it.shown));
         DeletionWindow {
-            since: times().min().unwrap_or_default(),
+            since: times().min(),
             until: times().max(),
             takes_all_groups,
         }
@@ -453,40 +343,36 @@ impl<'a> History<'a> {
 
     fn select_window(
         &self,
-        window: DeletionWindow,
         (mut inside, mut outside): (Versions<'a>, Versions<'a>),
         view: &mut DeletionsView,
     ) -> Result<Versions<'a>> {
-        let (observer, zone) = (self.context.observer, self.context.session.time_zone());
+        let (window, is_stored) = (self.window, self.vault_storage());
+        let since = window.since.unwrap_or_default();
+        outside.retain(|it| !is_stored(it.item));
+        let mut storage: Vec<_> = inside.extract_if(.., |it| is_stored(it.item)).collect();
+        storage.retain(|it| self.has_target(it.item));
+        let advice = ". If Vault has lost its data, restore its folder from one backup";
+        view.add(self.context, DeletionCaveat::VaultStorage, &items(&storage), advice);
         // Once an item's last version is back, an earlier deletion must not replace it.
-        let is_back =
-            |it: &LostVersion<'_>| matches!(it.aftermath, Aftermath::Same | Aftermath::Edited);
-        let last: HashMap<&ItemKey, bool> =
-            inside.iter().map(|it| (&it.item.key, is_back(it))).collect();
-        inside.retain(|it| !is_back(it));
+        let last: HashMap<&ItemKey, bool> = inside.iter().map(|it| (&it.item.key, it.is_back())).collect();
+        inside.retain(|it| !it.is_back());
         let superseded: Vec<_> = inside.extract_if(.., |it| last[&it.item.key]).collect();
         self.name_other_versions(&items(&superseded), view);
         self.keep_restorable(&mut inside, view);
-        let groups = self.groups(&mut inside);
-        let mut chosen = &groups.concat()[..];
-        if groups.len() > 1 && !window.takes_all_groups {
-            let describe = |group: &&[LostVersion<'_>]| {
-                let (time, number) = (
-                    datetime::local(self.time(group[0].shown), zone),
-                    count(group.len() as u64, "item"),
-                );
-                let description = format!(
-                    "{number} deleted at {time} ({})",
-                    titles(group.iter().map(|it| it.item))
-                );
-                DeletionGroup { window: self.window_of(group, false), description }
+
+        let times = BTreeSet::from_iter(inside.iter().map(|it| self.time(it.shown)));
+        let pauses = times.iter().zip(times.iter().skip(1)).filter(|it| it.1.millis_since(*it.0) > GROUP_GAP_MILLIS);
+        let groups = pauses.count() + 1;
+        let problem = if groups > 1 && !window.takes_all_groups {
+            Some(format!("the window has {groups} groups of deletions, and some may be intended"))
+        } else {
+            let is_foreign = |it: &LostVersion<'_>| {
+                it.item.kind != ItemKind::Directory && target_of(&self.context.request.targets, it.item).is_none()
             };
-            let described: Vec<DeletionGroup> = groups.iter().map(describe).collect();
-            chosen =
-                match observer.choose_deletions(&described)?.and_then(|index| groups.get(index)) {
-                    Some(group) => group,
-                    None => return Err(self.choice_error(&described, self.window_of(chosen, true))),
-                };
+            inside.iter().any(is_foreign).then(|| "the deleted items need a target".to_owned())
+        };
+        if let Some(problem) = problem {
+            return Err(self.choice_error(&problem, &self.lost.histories.events(&inside)));
         }
         // A deletion can straddle an end of the window, or be recorded only by a later backup.
         let is_near = |it: &LostVersion<'_>| match window
@@ -502,52 +388,26 @@ impl<'a> History<'a> {
                         .is_some_and(|it| it.info.committed_ms < until)
             }
             None => {
-                window.since.millis_since(self.time(it.shown)) <= GROUP_GAP_MILLIS
+                since.millis_since(self.time(it.shown)) <= GROUP_GAP_MILLIS
                     || it.gone.is_some_and(|gone| {
-                        self.timeline.is_within(gone, window.since, window.until)
+                        self.timeline.is_within(gone, since, window.until)
                     })
             }
         };
         outside.retain(is_near);
-        self.name_omitted(outside, chosen, view);
-        if !chosen.is_empty() {
-            observer.restores_deletions(
-                self.window_of(chosen, groups.len() > 1 && window.takes_all_groups),
-            );
-        }
-        if let Some(oldest) = self
+        self.name_omitted(outside, &inside, view);
+if let Some(oldest) = self
             .timeline
             .backups
             .last()
-            .filter(|it| it.info.committed_ms > window.since && it.info.sequence.get() > 1)
+            .filter(|it| it.info.committed_ms > since && it.info.sequence.get() > 1)
         {
-            let time = datetime::local(oldest.info.committed_ms, zone);
+            let time = datetime::local(oldest.info.committed_ms, self.context.session.time_zone());
             self.context.session.observer().warn(&format!(
                 "the oldest kept backup is from {time}, so earlier deletions are unknown"
             ));
         }
-        Ok(chosen.to_vec())
-    }
-
-    fn choice_error(&self, groups: &[DeletionGroup], whole: DeletionWindow) -> Error {
-        let command = |window| self.context.observer.deletions_command(self.cluster, window);
-        let message = format!(
-            "nothing was restored: the window has {} groups of deletions, and some may be intended",
-            groups.len()
-        );
-        let mut error = Error::usage(message);
-        for group in &groups[groups.len().saturating_sub(SUGGESTED_MAX)..] {
-            error = error.and_command(&format!(
-                "to restore the {}, run:\n    {}",
-                group.description,
-                command(group.window)
-            ));
-        }
-        error.and_command(&format!(
-            "to restore all {} groups, run:\n    {}",
-            groups.len(),
-            command(whole)
-        ))
+        Ok(inside)
     }
 
     /// Names the `others` that are still missing, and the `chosen` items that have other lost versions.
@@ -564,28 +424,13 @@ impl<'a> History<'a> {
             others.extract_if(.., |it| chosen.contains_key(&it.item.key)).collect();
         repeated.retain(|it| !it.item.same_value(chosen[&it.item.key]));
         self.name_other_versions(&items(&repeated), view);
-        others.retain(|it| {
-            it.aftermath == Aftermath::Missing
-                && !self.is_transient(it.item)
-                && target_of(&self.context.request.targets, it.item).is_some()
-        });
-        for group in self.groups(&mut others) {
-            let command =
-                self.context.observer.deletions_command(self.cluster, self.window_of(group, true));
-            let advice = if group.iter().any(|it| it.places.is_none()) {
-                ". `strongroom find --deleted` shows their last backups".to_owned()
-            } else if group.len() > SUGGESTED_MAX || !self.context.request.objects.names.is_empty()
-            {
-                format!(". To preview their restore, run `{}`", command.previewed())
-            } else {
-                let patterns =
-                    group.iter().map(|it| pattern(it.item, &self.timeline.backups[it.shown].info));
-                let patterns: BTreeSet<String> = patterns.collect();
-                let command =
-                    patterns.iter().fold(command, |line, it| line.with(&["--include", it]));
-                format!(". For these items, run `{}`", plain(&command.to_string()))
+        others.retain(|it| it.aftermath == Aftermath::Missing && !self.lost.is_routine(it.item) && self.has_target(it.item));
+        for event in self.lost.histories.events(&others) {
+            let advice = match self.context.event_choices(self.timeline, std::slice::from_ref(&event)).first() {
+                Some(choice) => format!(". For these items, run `{}`", choice.command),
+                None => ". `strongroom find --deleted` shows their last backups".to_owned(),
             };
-            view.add(self.context, DeletionCaveat::NotSelected, &items(group), &advice);
+            view.add(self.context, DeletionCaveat::NotSelected, &event.items(), &advice);
         }
     }
 
@@ -595,38 +440,23 @@ impl<'a> History<'a> {
         (inside, mut others): (Versions<'a>, Versions<'a>),
         view: &mut DeletionsView,
     ) -> Result<Versions<'a>> {
-        let (mut changes, deletions): (Vec<_>, Vec<_>) =
-            inside.into_iter().partition(|it| it.successor.is_some());
-        let (mut chosen, unrelated): (Vec<_>, Vec<_>) =
-            deletions.into_iter().partition(|it| loss.has_deletion(it.item));
-        let is_overwrite = loss
-            .overwrites(changes.iter().filter_map(|it| Some((it.item, it.successor?))).collect());
-        changes.retain(|it| it.successor.is_some_and(|new| is_overwrite(it.item, new)));
-        if loss.scope.has_only_blanks {
-            let mut sides = self.sides(changes.iter()).await?.into_iter();
-            changes.retain(|it| {
-                match ((loss.rules().comparison)(it.item), sides.next().flatten()) {
-                    (Some(Comparison::Document(compare)), Some([old, new])) => {
-                        compare(&old, &new) == Some(Damage::Blanked)
-                    }
-                    _ => true,
-                }
-            });
-        }
-        let later = others.iter().filter(|it| {
-            it.successor.is_some() && loss.precedes(self.timeline.backups[it.shown].info.sequence)
-        });
+        let mut chosen = loss.versions(self.lost).await?;
+        let own = HashSet::<_>::from_iter(chosen.iter().map(|it| (&it.item.key, it.shown)));
+        let is_unrelated = |it: &LostVersion<'_>| it.successor.is_none() && !own.contains(&(&it.item.key, it.shown));
+        let unrelated = Vec::from_iter(inside.into_iter().filter(is_unrelated));
+        let is_later = |it: &LostVersion<'_>| self.timeline.backups[it.shown].info.sequence.get() > loss.end;
+        let later = others.iter().filter(|it| it.successor.is_some() && is_later(it));
         let later: HashSet<&ItemKey> = later.map(|it| &it.item.key).collect();
-        let changed = changes
-            .iter()
-            .filter(|it| it.aftermath == Aftermath::Different && later.contains(&it.item.key));
+        let changed = chosen.iter().filter(|it| {
+            it.successor.is_some() && it.aftermath == Aftermath::Different && later.contains(&it.item.key)
+        });
         view.add(
             self.context,
             DeletionCaveat::ChangedSince,
             &Vec::from_iter(changed.map(|it| it.item)),
             ". To keep an item, pass --exclude",
         );
-        chosen.append(&mut changes);
+        
         // The other versions of such an item are the damaged ones that its restore replaced.
         let edited = chosen.iter().filter(|it| it.aftermath == Aftermath::Edited);
         let edited: HashSet<&ItemKey> = edited.map(|it| &it.item.key).collect();
@@ -635,13 +465,12 @@ impl<'a> History<'a> {
         self.keep_restorable(&mut chosen, view);
         // An earlier deletion of a chosen item is not worth a warning.
         let keys: HashSet<&ItemKey> = chosen.iter().map(|it| &it.item.key).collect();
+        let start = self.timeline.backups.iter().find(|it| it.info.sequence.get() <= loss.start);
+        let start = start.map(|it| it.info.committed_ms).unwrap_or_default();
         others.retain(|it| {
-            !keys.contains(&it.item.key)
-                || loss.precedes(self.timeline.backups[it.shown].info.sequence)
-        });
-        others.retain(|it| {
-            loss.is_near(it.item)
-                && loss.start_time.millis_since(self.time(it.shown)) <= LOSS_LEAD_MILLIS
+            (!keys.contains(&it.item.key) || is_later(it))
+                && loss.is_near(it.item)
+                && start.millis_since(self.time(it.shown)) <= LOSS_LEAD_MILLIS
         });
         // An item that was regenerated meanwhile may be as much of a loss as a missing one.
         others.extend(unrelated.into_iter().map(|it| match it.aftermath {
@@ -652,32 +481,39 @@ impl<'a> History<'a> {
         Ok(chosen)
     }
 
-    /// Says what to do about deletions that the `newest` backup does not show. A restore of that
-    /// backup would also revert every other change, so it is only previewed.
-    fn advice_for_later_deletions(&self, newest: &str) -> String {
-        let advice = "check the window and the selection. If the items were deleted after that backup, \
-                      take another one, and repeat this command";
-        if !has_cluster(&self.context.request.targets) {
-            return advice.to_owned();
+    fn nothing_to_restore(&self, unread: &UnreadBackups) -> Error {
+        self.view(unread).require_complete().err().unwrap_or_else(|| self.nothing_matches())
+    }
+
+    fn nothing_matches(&self) -> Error {
+        if let Some(loss) = self.loss {
+            return Error::new(Code::NothingMatches, format!("no item of loss {} is selected", loss.id()))
+                .with_remedy("use the target that the finding names, and omit any other filters");
         }
-        let command =
-            self.context.observer.deletions_command(self.cluster, self.window_of(&[], false));
-        let preview = DeletionWindow::remove_from(command).with(&["--backup", newest]).previewed();
-        format!(
-            "{advice}. If PVCs are being deleted, first preview that backup for the command that keeps \
-             their volumes:\n    {}",
-            plain(&preview.to_string())
-        )
+        let place = if self.window.since.is_some() { " in this window" } else { "" };
+        let message = format!(
+            "nothing to restore: no selected item that was deleted{place} is still missing. {}",
+            self.horizon()
+        );
+        let mut remedy = "check the window and the selection. If the items were deleted after that time, \
+                          take another backup, and repeat this command".to_owned();
+        // A restore of the newest backup would also revert every other change, so it is only previewed.
+        if let Some(newest) = self.timeline.backups.first().filter(|_| has_cluster(&self.context.request.targets)) {
+            let preview = self.context.backup_command(&newest.info.id().to_string()).previewed();
+            remedy += &format!(
+                ". If PVCs are being deleted, first preview the newest backup for the command that keeps \
+                 their volumes:\n    {}",
+                plain(&preview.to_string())
+            );
+        }
+        Error::new(Code::NothingMatches, plain(&message)).with_remedy(remedy)
     }
 
     /// Chooses one version of each item, and the backups to take them from.
-    fn finish(
-        &self,
-        mut lost: Versions<'a>,
-        loss: Option<&RecordedLoss>,
-        view: &mut DeletionsView,
-    ) -> Result<Vec<(Sequence, Vec<Item>)>> {
-        let (context, observer) = (self.context, self.context.session.observer());
+    fn finish(&self, mut lost: Versions<'a>, mut view: DeletionsView) -> ChosenVersions {
+        let (context, loss, timeline) = (self.context, self.loss, self.timeline);
+        // Once some items are back, the others may be further apart.
+        let window = loss.is_none().then(|| self.window_of(&lost, true));
         lost.sort_by_key(|it| (&it.item.key, std::cmp::Reverse(it.shown)));
         let (mut chosen, mut repeated) = (Vec::new(), Vec::new());
         for versions in lost.chunk_by(|a, b| a.item.key == b.item.key) {
@@ -697,7 +533,7 @@ impl<'a> History<'a> {
             repeated.extend(version.map(|it| it.item).filter(has_rival));
             chosen.extend(version.cloned());
         }
-        self.name_other_versions(&repeated, view);
+        self.name_other_versions(&repeated, &mut view);
         let blanked = chosen
             .iter()
             .filter(|it| it.precedes_spoiling && ObjectFilter::helm_release_of(it.item).is_none());
@@ -716,44 +552,11 @@ impl<'a> History<'a> {
             &Vec::from_iter(after_gaps.map(|it| it.item)),
             ". Items that were only in those backups are unknown",
         );
-        let Some(newest) = self.timeline.backups.first() else {
-            return view.require_complete().map(|()| Vec::new());
-        };
-        let is_selected = |source: &String| {
-            context
-                .request
-                .source
-                .as_ref()
-                .or(loss.map(|it| &it.finding.subject))
-                .is_none_or(|it| it == source)
-        };
-        for status in newest
-            .source_statuses
-            .iter()
-            .filter(|it| it.state != Completeness::Complete && is_selected(&it.source))
-        {
-            observer.warn(&plain(&format!("source {} is not complete in the newest backup, so its latest deletions may be unknown", status.source)));
-        }
-        let (id, time) = (
-            plain(&newest.info.id().to_string()),
-            datetime::local(newest.info.committed_ms, context.session.time_zone()),
-        );
-        if chosen.is_empty() {
-            view.require_complete()?;
-            let (message, remedy) = match loss {
-                Some(loss) => (
-                    format!("no item of loss {} is selected", loss.id()),
-                    "use the target that the finding names, and omit any other filters".to_owned(),
-                ),
-                None => (
-                    format!(
-                        "nothing to restore: no selected item that was deleted in this window is missing from the newest backup, {id} of {time}"
-                    ),
-                    self.advice_for_later_deletions(&id),
-                ),
-            };
-            return Err(Error::new(Code::NothingMatches, message).with_remedy(remedy));
-        }
+        let last = chosen.iter().filter(|it| it.item.kind != ItemKind::Directory);
+        let last = Vec::from_iter(last.filter_map(|it| Some((*it.places.as_ref()?.start(), it.item))));
+        let ages = SourceAge::before_deletions(timeline, &last);
+        let carried = last.iter().filter(|it| timeline.backups[it.0].is_unread(it.1));
+        let carried = carried.map(|it| it.1.clone()).collect();
         // Only the last backup before the deletion is known to have the other parts in their last version.
         for version in chosen.iter_mut().filter(|it| loss.is_none() && is_spread(it.item)) {
             version.places = version.places.take().map(|it| *it.start()..=*it.start());
@@ -764,13 +567,15 @@ impl<'a> History<'a> {
             backups.iter().map(|it| self.timeline.backups[it.0].info.id().to_string()).collect();
         let (number, points) =
             (count(view.items as u64, "selected item"), plain(&first_names(&view.points)));
-        observer.note(&match loss {
+        context.session.observer().note(&match loss {
             Some(loss) => format!("loss {} has {number} in {points}", loss.id()),
-            None => format!("the window has {number} in {points}. Deletions after the newest backup, {id} of {time}, are unknown"),
+            None if self.window.until.is_some() => format!("the window has {number} in {points}"),
+            None => format!("the window has {number} in {points}. {}", self.horizon()),
         });
         let owned = |(place, items): (usize, Vec<&Item>)| {
             (self.timeline.backups[place].info.sequence, items.into_iter().cloned().collect())
         };
-        Ok(backups.into_iter().map(owned).collect())
+        let backups = backups.into_iter().map(owned).collect();
+ChosenVersions { backups, loss: None, view, ages, carried, window }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use backup::inspect::item_kind_name;
+
 use backup::text::escape::plain;
 use bundle::Item;
 use proto_types::{Code, count};
@@ -10,9 +10,9 @@ use serde::Serialize;
 
 use crate::backup::UnreadView;
 use crate::backup::items::filter::path_of;
-use crate::backup::items::targets::item_title;
-use crate::name_list::first_names;
+
 use crate::restore::RestoreContext;
+use crate::restore::when::titles;
 use crate::{Error, Result};
 
 /// Why an item is not restored, or perhaps not in the version that the user expects.
@@ -149,9 +149,3 @@ impl DeletionsView {
     }
 }
 
-/// Names the first few items.
-pub(super) fn titles<'a>(items: impl Iterator<Item = &'a Item>) -> String {
-    plain(&first_names(&Vec::from_iter(
-        items.map(|it| item_title(item_kind_name(it.kind), &path_of(it))),
-    )))
-}

@@ -14,10 +14,8 @@ use bundle::Item;
 use proto_types::{Code, LogTime};
 use sources::history::ItemNameMatcher;
 
-use super::before_deletion;
-use super::intact_backup::{self, Recommendation};
-use super::search::UnmatchedRestore;
-use crate::backup::items::targets::{self, is_deleted};
+use super::search::{UnmatchedRestore, other_backups};
+use crate::backup::items::targets::{self, is_deleted, target_of};
 use crate::backup::require_none_lost;
 use crate::restore::RestoreContext;
 use crate::{Error, Observer, Result, Session, datetime};
@@ -48,7 +46,7 @@ pub(crate) async fn warn_unmatched(
     }
     let is_lacking = unmet.len() > choice.unused_excludes(opened.manifest()).len();
     if is_lacking && opened.store().offered_as() == RecencyClaim::Newest {
-        observer.note("if these items were deleted, select only them, and restore them with --at before-deletion");
+        observer.note("if these items were deleted, restore them with --deleted");
     }
     Ok(unmet)
 }
@@ -155,21 +153,15 @@ pub(crate) async fn explain_remains(
     context: &RestoreContext<'_>,
     opened: &OpenedBackup,
 ) -> Error {
-    if error.code() != Code::NothingMatches
-        || Recommendation::is_in(&error)
-        || context.versions.is_some()
-    {
+    if error.code() != Code::NothingMatches || !error.choices().is_empty() {
         return error;
     }
-    let survey = intact_backup::survey(&context.request, opened).await.unwrap_or_default();
-    if survey.selected.iter().all(|index| is_deleted(&opened.manifest().items[*index]))
-        && before_deletion::has_selection(&context.request)
-        && let Some(found) = before_deletion::search_instead_of(context, opened).await
-        && let Some(backup) = found.backup
-    {
-        return backup.add_to(error, context.observer);
+    let selected = context.options.choice.matching_indexes(opened).await.unwrap_or_default();
+    let mut selected = selected.into_iter().map(|index| &opened.manifest().items[index]);
+    if selected.any(|it| !is_deleted(it) && !it.key.path.is_empty() && target_of(&context.request.targets, it).is_some()) {
+        return error;
     }
-    error
+    error.with_choices(other_backups(context, opened, &|_| true).await.choices)
 }
 
 /// Returns whether a pattern matches an item. With several sources, a directory restore prefixes
@@ -195,7 +187,7 @@ fn unchanged_hint(offered: RecencyClaim, is_idle: bool, age: &str) -> Option<Str
     (is_idle && offered == RecencyClaim::Newest).then(|| {
         format!(
             "nothing to restore: the target already matches the newest backup, made {age} ago. To restore an \
-             item that was deleted before then, select it and pass --at before-deletion, or run \
+             item that was deleted before then, pass --deleted, or run \
              `strongroom history NAME`"
         )
     })

@@ -134,20 +134,6 @@ pub(crate) async fn select(context: &mut RestoreContext<'_>, opened: &OpenedBack
     Ok(())
 }
 
-/// Resolves the request against any backup. Returns `None` if the backup lacks a named object.
-pub(crate) async fn selection_in(
-    request: &RestoreRequest,
-    backup: &OpenedBackup,
-) -> Result<Option<RestoreItemSelection>> {
-    let mut choice = request.options()?.choice;
-    request.objects.resolve_kinds(&mut choice, backup).await?;
-    if !request.objects.names.is_empty() {
-        let Ok(include) = locate_names(request, backup).await? else { return Ok(None) };
-        narrow(&mut choice, &include)?;
-    }
-    Ok(Some(choice))
-}
-
 /// Returns a pattern for each named object, or the search for the first one that is missing.
 async fn locate_names(
     request: &RestoreRequest,

@@ -2,14 +2,14 @@
 
 use std::path::PathBuf;
 
-use backup::patterns::Patterns;
+use backup::patterns::{Patterns, escaped};
 use backup::restore::{
     ConflictPolicy, RestoreItemSelection, RestoreMode, RestoreOptions, RestoreTarget, check_policy,
 };
 use source_directory::restore::DirectoryTarget;
 
 use crate::backup::items::targets::has_directory;
-use crate::restore::ObjectQuery;
+use crate::restore::{ObjectQuery, When};
 use crate::{Error, Result};
 
 /// Describes a restore. By default, it restores all items and fails on conflicts.
@@ -17,7 +17,18 @@ use crate::{Error, Result};
 pub struct RestoreRequest {
     /// The destinations, in restore order.
     pub targets: Vec<Box<dyn RestoreTarget>>,
+    /// Whether the user named no target, so that it must suit every selected item.
+    pub is_target_implied: bool,
     pub mode: RestoreMode,
+    pub when: When,
+    /// How much older than the requested time the data may be, in milliseconds, if an item had another
+    /// version at the next reading. The default is 15 minutes.
+    pub allowed_gap_millis: Option<u64>,
+    /// Lets a selection by time write role bindings, policies and users that it does not name.
+    pub allows_access: bool,
+    /// Restores the intact items of a backup whose data is partly lost. The restore then fails with
+    /// `PARTIAL`, and names the other items.
+    pub accepts_damage: bool,
     /// Restores only this source of the agent.
     pub source: Option<String>,
     /// Restores only the paths that match these globs.
@@ -44,6 +55,23 @@ impl RestoreRequest {
     /// Checks the patterns, filters and conflict policy without contacting any server.
     pub fn validate(&self) -> Result<()> {
         self.options().map(drop)
+    }
+
+    /// Returns whether the request selects particular items.
+    pub(crate) fn has_selection(&self) -> bool {
+        let query = &self.objects;
+        let lists = [&self.include, &query.kinds, &query.namespaces, &query.selector, &query.helm_releases];
+        !query.names.is_empty() || lists.iter().any(|it| !it.is_empty())
+    }
+
+    /// Returns whether the request names the item at this path, and does not just match it.
+    pub(crate) fn names(&self, path: &[u8]) -> bool {
+        let (exact, is_source) = (escaped(path), |it: &str| it.starts_with('/') && !it[1..].contains('/'));
+        let is_exact = |glob: &String| {
+            let start = glob.trim_end_matches('/').strip_suffix(exact.trim_end_matches('/'));
+            start.is_some_and(|it| it.is_empty() || it == "/" || it.strip_suffix('/').is_some_and(is_source))
+        };
+        !self.objects.names.is_empty() || self.include.iter().any(is_exact)
     }
 
     /// Builds the options that apply to all targets.

@@ -1,40 +1,83 @@
-//! Explains why a restore did not find the requested items, and checks what later backups contain.
+//! Explains why a restore did not find the requested items, and offers the commands that restore them.
 
-use crate::restore::NEAREST_ITEM;
 use backup::OpenedBackup;
-use backup::history::items::of_source;
-use backup::history::{self, BackupItems, History, HistoryItemFilter, HistoryReader, SearchDepth};
+use backup::history::{BackupItems, HistoryItemFilter};
+use backup::restore::assign_sources;
 use backup::text::escape::plain;
-use bundle::{Item, SourceStatus};
-use sources::history::{ItemNameMatcher, is_undecrypted};
+use backup::timeline::{Aftermath, ItemHistories, LostItems, LostVersion};
+use bundle::Item;
+use proto_types::{Code, count};
+use sources::history::ItemNameMatcher;
 
-use super::before_deletion;
-use super::intact_backup::Recommendation;
-use super::parts::needs_decrypted;
-use crate::backup::BackupKey;
+use super::history::{self, needs_decrypted};
 use crate::backup::items::filter::path_of;
-use crate::backup::items::targets::pattern;
-use crate::restore::RestoreContext;
+use crate::backup::items::targets::{pattern, target_of};
+use crate::restore::{Choice, ChoiceReason, NEAREST_ITEM, RestoreContext, ages};
 use crate::shell::quoted;
-use crate::{Error, Result, Session};
+use crate::{Error, Result};
 
-/// Searches the backups that are newer than `opened`.
-pub(crate) async fn search_newer(
+/// Maximum number of deletions that an error offers to reverse.
+const OFFERED_MAX: usize = 3;
+
+/// The result of [`other_backups`].
+#[derive(Default)]
+pub(crate) struct OtherBackups {
+    pub(crate) choices: Vec<Choice>,
+    /// Why the search may have missed the items.
+    unknown: Option<String>,
+}
+
+/// Searches the timeline for the `wanted` items of the selection that `opened` lacks. It offers to reverse their
+/// latest deletions, or else the nearest backup that has any. A failure is only a warning.
+pub(crate) async fn other_backups(
+    context: &RestoreContext<'_>,
     opened: &OpenedBackup,
-    key: &BackupKey,
-    wanted: &HistoryItemFilter,
-    session: &Session,
-) -> Result<History> {
-    let repository = session.repository()?;
-    let mut backups = repository.backup_infos(&opened.info().cluster_name, None).await?;
-    backups.retain(|backup| backup.sequence > opened.info().sequence);
-    let heads = repository.heads()?;
-    let reader = HistoryReader::with(opened, vec![key.opener()], &heads);
-    let (bar, listener) = session.manifest_progress();
-    let found =
-        history::search(&reader, &backups, (wanted, SearchDepth::Beginning), &listener).await;
-    bar.finish();
-    Ok(found?)
+    wanted: &dyn Fn(&Item) -> bool,
+) -> OtherBackups {
+    let (session, request) = (context.session, &context.request);
+    let search = async || -> Result<OtherBackups> {
+        let backups = history::open(session, context.key, &opened.info().cluster_name, None).await?;
+        let reader = backups.reader(std::slice::from_ref(context.key), 1);
+        let selection = history::selection(request, &reader, &backups.infos).await?;
+        let (timeline, unread) = history::read(session, &reader, &backups.infos, &selection).await?;
+        let lost = LostItems::find(&reader, ItemHistories::new(&timeline), &selection).await?;
+        let wanted = |item: &Item| wanted(item) && target_of(&request.targets, item).is_some();
+        let is_open = |it: &&LostVersion<'_>| it.aftermath == Aftermath::Missing && wanted(it.item);
+        let mut last = Vec::from_iter(lost.deletions().filter(is_open));
+        last.reverse();
+        last.dedup_by_key(|it| &it.item.key);
+        let mut events = lost.histories.events(last);
+        // Earlier deletions in a deleted namespace are not what the user is looking for.
+        let has_namespace = events.first().is_some_and(|it| it.namespace.is_some());
+        events.retain(|it| !has_namespace || it.namespace.is_some());
+        let mut choices = context.event_choices(&timeline, &events);
+        choices.truncate(OFFERED_MAX);
+
+        let own = timeline.place_of(opened.info().sequence).unwrap_or(0);
+        let runs = lost.histories.runs.values().filter(|runs| choices.is_empty() && wanted(runs[0].item));
+        let runs = runs.flat_map(|runs| lost.histories.live_runs(runs));
+        let runs = runs.filter(|it| timeline.is_live(it) && lost.is_selected(it.item));
+        let places = runs.map(|it| (own.clamp(it.last, it.first), it.item)).filter(|it| it.0 != own);
+        if let Some((place, item)) = places.min_by_key(|it| it.0.abs_diff(own)) {
+            let what = format!("which has {}", path_of(item));
+            choices.push(context.backup_choice(ChoiceReason::Deletion, &timeline.backups[place].info, &what));
+        }
+        let unread = unread.first().map(|it| format!("{} could not be read: {}", count(unread.len() as u64, "backup"), it.1));
+        let periods = timeline.undecrypted_periods();
+        let hidden = periods.iter().find(|period| {
+            let mut statuses = timeline.backups[*period.places.start()].source_statuses.iter();
+            statuses.any(|it| it.source == period.source && needs_decrypted(request, it))
+        });
+        let hidden = hidden.map(|it| crate::backup::compare::undecrypted::UndecryptedBackups::of(&timeline, it).warning());
+        Ok(OtherBackups { choices, unknown: unread.or(hidden) })
+    };
+    if context.backup.is_file() || context.versions.is_some() {
+        return OtherBackups::default();
+    }
+    Box::pin(search()).await.unwrap_or_else(|error| {
+        session.observer().warn(&format!("could not search the other backups: {error:#}"));
+        OtherBackups { unknown: Some("they could not be searched".to_owned()), ..OtherBackups::default() }
+    })
 }
 
 /// The selection of a restore that matched nothing.
@@ -57,12 +100,12 @@ impl UnmatchedRestore<'_> {
             return error.with_remedy(format!(
                 "the agent could not decrypt this backup, so an earlier one may have the last version. To \
                  try the previous backup, run: {}",
-                self.context.observer.restore_command(&previous)
+                self.context.backup_command(&previous)
             ));
         }
-        let found = before_deletion::search_instead_of(self.context, self.opened).await;
-        if let Some(backup) = found.as_ref().and_then(|found| found.backup.as_ref()) {
-            return self.recommend(&error, backup);
+        let found = other_backups(self.context, self.opened, &*self.wanted).await;
+        if !found.choices.is_empty() {
+            return error.with_choices(found.choices);
         }
         if let Some(message) = self.context.request.objects.missing_release(self.opened) {
             return Error::new(error.code(), plain(&message));
@@ -107,7 +150,7 @@ impl UnmatchedRestore<'_> {
                  to search several files, repeat --from",
             );
         }
-        let Some(found) = found else { return error };
+        
         let is_here = |item: &&Item| self.names.iter().any(|name| is_called(name, item));
         if let Some(item) = items.iter().find(is_here) {
             let (path, source) = (plain(&path_of(item)), plain(&item.key.source));
@@ -125,21 +168,33 @@ impl UnmatchedRestore<'_> {
                     quoted(&plain(kind))
                 ));
         }
-        let text = format!(
-            "{}; {}",
-            error.cli_message(),
-            found.describe_absence(cluster, "no other backup")
-        );
-        Error::new(error.code(), plain(&text)).with_remedy(plain(&found.remedy(cluster)))
+        let (backup, request) = (ages::metadata(self.opened), &self.context.request);
+        let sources = assign_sources(self.opened.manifest(), self.context.options.choice.sources.as_ref(), &request.targets);
+        let sources = Vec::from_iter(sources.into_iter().flatten());
+        let read = sources.iter().map(|it| ages::describe(it, backup.reading(it), self.context.session));
+        let message = format!("{} ({})", error.cli_message(), Vec::from_iter(read).join(", "));
+        // Only a reading that would have listed the items proves that they did not exist.
+        if let Some(source) = sources.iter().find(|it| backup.may_lack_items(it)) {
+            let message = format!("{message}; it is unknown whether it existed, because source {source} was not read fully");
+            return Error::new(Code::Partial, plain(&message))
+                .with_remedy(format!("run `strongroom cluster show {cluster}` for the cause, and take another backup"));
+        }
+        let unknown = found.unknown.map(|it| format!(", but {it}")).unwrap_or_default();
+        let message = format!("{message}; no other backup of {cluster} contains the selection{unknown}");
+        Error::new(error.code(), plain(&message)).with_remedy(plain(&format!(
+            "check the names, the namespace and the target. To search by name, run \
+             `strongroom history NAME --cluster {cluster}`"
+        )))
     }
 
     /// Returns the ID of the previous backup if the agent could not decrypt this one. The
     /// history does not show which of such backups has an item.
     async fn before_undecrypted(&self) -> Option<String> {
         let (info, manifest) = (self.opened.info(), self.opened.manifest());
-        let is_hidden = |it: &SourceStatus| {
+        let backup = ages::metadata(self.opened);
+let is_hidden = |it: &bundle::SourceStatus| {
             needs_decrypted(&self.context.request, it)
-                && is_undecrypted(of_source(&manifest.items, &it.source).iter())
+                && backup.is_undecrypted(&it.source)
         };
         if self.context.backup.is_file() || !manifest.source_statuses.iter().any(is_hidden) {
             return None;
@@ -150,18 +205,4 @@ impl UnmatchedRestore<'_> {
         backups.iter().find(|it| it.sequence < info.sequence).map(|it| it.id().to_string())
     }
 
-    /// Extends the error with the backup that has the selection, and the command that restores it.
-    fn recommend(&self, error: &Error, found: &Recommendation) -> Error {
-        let more = match found.items {
-            1 => String::new(),
-            number => format!(" (and {} more)", number - 1),
-        };
-        let (path, backup) = (plain(&found.example), plain(&found.id));
-        let place = match found.is_intact() {
-            true => format!("is in {backup}"),
-            false => "was already being deleted in the backups that have it".to_owned(),
-        };
-        let message = format!("{}; {path}{more} {place}", error.cli_message());
-        found.add_to(Error::new(error.code(), message), self.context.observer)
     }
-}

@@ -1,25 +1,19 @@
 //! The error of a restore that skips selected objects because they were being deleted at the time
 //! of the backup.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 
 use backup::OpenedBackup;
-use backup::patterns::Patterns;
-use backup::restore::{
-    Advice, FailureReason, Omission, Operation, PlanTotals, RestorePlan, TargetRestore,
-    TerminatingItem,
-};
+use backup::restore::{Advice, FailureReason, Omission, Operation, PlanTotals, RestorePlan, TargetRestore};
 use backup::text::escape::plain;
+use bundle::Item;
 use proto_types::{Code, count};
+use source_kubernetes::restore::terminating_items;
 
-use super::before_deletion;
-use super::intact_backup::{self, BackupSearch, SearchStart, flags};
+use super::search::other_backups;
 use crate::Error;
-use crate::backup::items::targets::{defined_namespace, object_name};
+use crate::backup::items::targets::{is_deleted, pattern};
 use crate::restore::{RestoreContext, RestoreMode};
-
-/// The number of terminating namespaces and CRDs for which an error names an earlier backup.
-const GROUPS_MAX: usize = 5;
 
 /// Returns the paths of the skipped objects.
 pub(crate) fn skipped(plan: &RestorePlan<'_>) -> Vec<String> {
@@ -48,27 +42,15 @@ pub(crate) async fn error(
         info.id(),
         paths.first().map_or("", String::as_str),
     );
-    let survey = intact_backup::survey(request, opened).await.unwrap_or_default();
-    let group = |item: &TerminatingItem| {
-        let listed = &opened.manifest().items[item.index];
-        let namespace = defined_namespace(listed).or_else(|| object_name(listed)?.namespace);
-        // A namespace consists of its objects and the Namespace itself.
-        let whole =
-            namespace.map(|name| (format!("/*/*/{name}/*"), format!("core/Namespace/{name}")));
-        match (whole, item.group_pattern.clone()) {
-            (Some((objects, own)), group)
-                if group.as_ref() == Some(&objects) || listed.key.path == own.as_bytes() =>
-            {
-                Some(BTreeSet::from([objects, own]))
-            }
-            (_, group) => group.map(|pattern| BTreeSet::from([pattern])),
-        }
-    };
-    let groups: BTreeSet<_> = survey.terminating.iter().filter_map(group).collect();
-    if !is_everything && !groups.is_empty() {
+    let (items, selected) = (&opened.manifest().items, context.options.choice.matching_indexes(opened).await);
+    let mut selected = selected.unwrap_or_default();
+    selected.retain(|index| sources::kind_of_object(&items[*index]).is_some());
+    let terminating = terminating_items(opened, &selected).await.unwrap_or_default();
+    if !is_everything && terminating.iter().any(|it| it.1.is_some()) {
         message += ". A terminating namespace or CRD may be complete only in an earlier backup";
     }
-    let patterns = intact_backup::patterns(opened, &survey.terminating);
+    let patterns = terminating.iter().map(|it| it.1.clone().unwrap_or_else(|| pattern(&items[it.0], info)));
+    let patterns = BTreeSet::from_iter(patterns);
     let failure = FailureReason::WasTerminating.into();
     let rest = Omission { patterns: patterns.iter().cloned().collect(), ..Omission::default() };
     let items = patterns.iter().map(|pattern| (pattern.as_str(), &failure));
@@ -80,29 +62,12 @@ pub(crate) async fn error(
     if is_everything && (request.mode != RestoreMode::Apply || !plan.parts().any(changes)) {
         error = error.with_detail(proto::detail::UNCHANGED, "true");
     }
-    if context.backup.is_file() || context.versions.is_some() {
-        return error;
-    }
-    if is_everything {
-        let found = before_deletion::search_instead_of(context, opened).await;
-        match found.and_then(|found| found.backup) {
-            Some(earlier) if earlier.caveat.is_some() && groups.len() > 1 => {}
-            Some(earlier) => return earlier.add_to(error, context.observer),
-            None => return error,
-        }
-    }
-    // This backup lacks the objects that a namespace or a CRD had already lost. Each of those goes
-    // back to before its own deletion, and nothing else does.
-    for group in groups.into_iter().take(GROUPS_MAX) {
-        let Ok(scope) = Patterns::new(&Vec::from_iter(&group)) else { continue };
-        let search = BackupSearch { scope: Some(&scope), ..BackupSearch::of(context) };
-        let start = SearchStart::Listed(info.sequence.get());
-        if let Ok(Some(mut earlier)) = intact_backup::find(search, opened, start).await
-            && earlier.is_intact()
-        {
-            earlier.flags += &flags("--include", &group);
-            error = earlier.add_to(error, context.observer);
-        }
-    }
-    error
+    // A namespace or a CRD has already lost the objects that this backup does not list.
+    let keys = HashSet::<_>::from_iter(terminating.iter().map(|it| &items[it.0].key));
+    let doomed = HashSet::<_>::from_iter(items.iter().filter(|it| is_deleted(it)).map(|it| &it.key.path));
+    let is_wanted = |item: &Item| {
+        let containers = sources::kind_of_object(item).map(|kind| (kind.loss.containers)(&item.key.path));
+        keys.contains(&item.key) || containers.iter().flatten().any(|path| doomed.contains(path))
+    };
+    error.with_choices(other_backups(context, opened, &is_wanted).await.choices)
 }

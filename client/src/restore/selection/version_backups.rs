@@ -19,7 +19,7 @@ use bundle::{BundleOrigin, Item, ItemKey, ItemKind};
 use proto::v1::ReadPurpose;
 use source_kubernetes::backed_up_owner;
 
-use super::deleted::LostItems;
+use super::deleted::ChosenVersions;
 use super::deletion_caveats::{DeletionCaveat, DeletionsView};
 use super::request::patterns;
 use crate::Result;
@@ -27,7 +27,7 @@ use crate::backup::items::targets::{
     is_deleted, is_server_target, object_name, pattern, target_of,
 };
 use crate::backup::{TrustView, find_backup};
-use crate::restore::{RestoreContext, origin};
+use crate::restore::{DeletionWindow, RestoreContext, SourceAge, origin};
 
 /// The chosen versions of a restore, ready to be planned.
 pub(crate) struct VersionBackups {
@@ -36,15 +36,18 @@ pub(crate) struct VersionBackups {
     /// The index of a server's target, a backup, and the options that select its items.
     servers: Vec<(usize, OpenedBackup, RestoreOptions)>,
     pub(crate) view: DeletionsView,
+pub(crate) ages: Vec<SourceAge>,
+pub(crate) carried: Vec<Item>,
+pub(crate) window: Option<DeletionWindow>,
 }
 
 /// Adds the lost items to `base`, which is the newest of their backups.
 pub(crate) async fn combine(
     context: &mut RestoreContext<'_>,
-    lost: LostItems,
+    lost: ChosenVersions,
     base: &mut OpenedBackup,
 ) -> Result<VersionBackups> {
-    let LostItems { backups, loss, mut view } = lost;
+    let ChosenVersions { backups, loss, mut view, ages, carried, window } = lost;
     if let Some(loss) = &loss {
         context.options.choice.sources = Some([loss.finding.subject.clone()].into());
     }
@@ -126,10 +129,11 @@ pub(crate) async fn combine(
     if combined.iter().all(HashSet::is_empty) {
         view.require_complete()?;
     }
-    super::loss::warn_of_earlier_losses(context, loss.as_ref(), base, &combined).await;
+    
     // A mount or a group is restored before the items that were added to it later.
     servers.reverse();
-    Ok(VersionBackups { combined: combined.into_iter().map(Arc::new).collect(), servers, view })
+    let combined = combined.into_iter().map(Arc::new).collect();
+Ok(VersionBackups { combined, servers, view, ages, carried, window })
 }
 
 /// Returns whether an object's source has been reading another cluster in the `later` backup.
@@ -211,6 +215,11 @@ impl VersionBackups {
     /// Returns the backups with a server's items, oldest first, each with the options that select them.
     pub(crate) fn server_backups(&self) -> Vec<(&OpenedBackup, &RestoreOptions)> {
         self.servers.iter().map(|it| (&it.1, &it.2)).collect()
+    }
+
+    /// Returns whether an item is among the chosen ones.
+    pub(crate) fn contains(&self, key: &ItemKey) -> bool {
+        self.combined.iter().any(|keys| keys.contains(key))
     }
 
     /// Makes the restore's filter pass only the lost items.

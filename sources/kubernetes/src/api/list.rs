@@ -164,7 +164,7 @@ impl Lister {
     /// Creates a lister for callers that need only normalized content, which allows the cheaper
     /// protobuf encoding. An object's `managedFields` may be a string of unparsed JSON, and an object
     /// that is nested too deeply is [cut](backup::json::is_cut).
-    pub(crate) fn of_contents(api: &KubeApi, kind: &ServedKind, which: ListSelector) -> Self {
+    pub fn of_contents(api: &KubeApi, kind: &ServedKind, which: ListSelector) -> Self {
         let mut lister = Self::new(api, kind, which);
         lister.question.schema = ProtobufSchema::of(&kind.name, &kind.version);
         lister.keeps_unparsed = true;

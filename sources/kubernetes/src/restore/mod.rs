@@ -30,7 +30,7 @@ use backup::restore::{
     ConflictPolicy, ExtraItem, FailureReason, ItemDifference, ItemOutcome, JournalRecord,
     MissingAgent, PlannedItemView, RestoreError, RestoreItemSelection, RestoreOptions, RestoreRun,
     RestoreStep, RestoreTarget, ReviewedState, SafetyCopy, TargetFit, TargetReport, TargetRestore,
-    TerminatingItem, WriteLog, contents, hold,
+    WriteLog, contents, hold,
 };
 use bundle::{Item, ItemKind, Keyring};
 use proto_types::Code;
@@ -175,14 +175,7 @@ impl RestoreTarget for KubernetesTarget {
         })
     }
 
-    fn terminating_items<'a>(
-        &'a self,
-        backup: &'a OpenedBackup,
-        selected: &'a [usize],
-    ) -> RestoreStep<'a, Vec<TerminatingItem>> {
-        Box::pin(terminating_items(backup, selected))
     }
-}
 
 impl KubernetesTarget {
     /// Returns the backup's sources that were read from the cluster with this UID.

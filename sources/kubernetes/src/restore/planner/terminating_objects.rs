@@ -1,12 +1,11 @@
 //! Skips and reports objects that were being deleted at the time of the backup, unless they are
 //! selected by name.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 
 use backup::opened::OpenedBackup;
-use backup::restore::{RestoreAction, RestoreError, TerminatingItem, contents};
+use backup::restore::{RestoreAction, RestoreError, contents};
 use bundle::ItemKind;
-use proto_types::LogTime;
 use serde_json::Value;
 
 use crate::objects::name::ObjectName;
@@ -61,12 +60,12 @@ impl KubePlan {
 }
 
 /// Returns the objects among the `selected` manifest indexes that were being deleted, directly or
-/// by cascade.
+/// by cascade. Each has its index, and the pattern for its namespace or CRD if that was being deleted.
 #[proto::boxed]
 pub async fn terminating_items(
     backup: &OpenedBackup,
     selected: &[usize],
-) -> Result<Vec<TerminatingItem>, RestoreError> {
+) -> Result<Vec<(usize, Option<String>)>, RestoreError> {
     let selected: HashSet<usize> = selected.iter().copied().collect();
     let items = backup.manifest().items.iter().enumerate();
     let mut names: Vec<(usize, ObjectName)> = items
@@ -96,16 +95,9 @@ pub async fn terminating_items(
         .zip(ending)
         .map(|(((_, name), owners), ending)| DeletionCandidate { name, owners, ending })
         .collect();
-    let started: HashMap<&ObjectName, LogTime> = candidates
-        .iter()
-        .filter_map(|it| Some((it.name, start_of(it.ending.as_ref()?)?)))
-        .collect();
-    let of_crd = |it: &DeletionCandidate<'_>| {
-        Some((terminating::crd_kind(it.name, it.ending.as_ref()?)?, *started.get(it.name)?))
-    };
-    let kinds: HashMap<_, _> = candidates.iter().filter_map(of_crd).collect();
-    // Any other cascade started with one of these deletions, so the latest is an upper bound.
-    let latest = started.values().max().copied().unwrap_or(backup.info().taken_ms);
+    let started: HashSet<&ObjectName> = candidates.iter().filter(|it| it.ending.is_some()).map(|it| it.name).collect();
+    let of_crd = |it: &DeletionCandidate<'_>| terminating::crd_kind(it.name, it.ending.as_ref()?);
+    let kinds: HashSet<_> = candidates.iter().filter_map(of_crd).collect();
     let mut found = Vec::new();
     for ((index, object), reason) in
         indexes.iter().zip(&candidates).zip(terminating::reasons(&candidates))
@@ -114,24 +106,11 @@ pub async fn terminating_items(
             continue;
         }
         let ObjectName { kind, namespace, .. } = object.name;
-        let of_namespace = object.name.namespace_name().and_then(|it| started.get(&it).copied());
-        let of_owners = object.owners.iter().filter_map(|it| started.get(it).copied()).max();
-        // The deletion of a namespace or a CRD includes the objects that were already stuck.
-        let (since, group_pattern) = match (of_namespace.zip(namespace.as_ref()), kinds.get(kind)) {
-            (Some((since, namespace)), _) => (since, Some(format!("/*/*/{namespace}/*"))),
-            (None, Some(since)) => (*since, Some(format!("{kind}/**"))),
-            (None, None) => {
-                (started.get(object.name).copied().or(of_owners).unwrap_or(latest), None)
-            }
-        };
-        found.push(TerminatingItem { index: *index, since, group_pattern });
+        let is_doomed = object.name.namespace_name().is_some_and(|it| started.contains(&it));
+        let pattern = namespace.as_ref().filter(|_| is_doomed).map(|name| format!("/*/*/{name}/*"));
+        found.push((*index, pattern.or_else(|| kinds.contains(kind).then(|| format!("{kind}/**")))));
     }
     Ok(found)
-}
-
-fn start_of(object: &Value) -> Option<LogTime> {
-    let since: jiff::Timestamp = terminating::deletion_timestamp(object)?.as_str()?.parse().ok()?;
-    u64::try_from(since.as_millisecond()).ok().map(LogTime::from_millis)
 }
 
 impl PlannedObject {
