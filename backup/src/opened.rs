@@ -433,7 +433,8 @@ impl OpenedBackup {
             items.push(Item { size: bytes.len() as u64, content: content.collect(), ..item });
         }
         items.sort_by(|a, b| a.key.cmp(&b.key));
-        let manifest = Manifest { items, source_statuses: Vec::new(), ..(*self.manifest).clone() };
+        let (source_statuses, readings) = (Vec::new(), Vec::new());
+        let manifest = Manifest { items, source_statuses, readings, ..(*self.manifest).clone() };
         Self { manifest: Arc::new(manifest), secrets: Arc::new(secrets), ..self.clone() }
     }
 

@@ -80,5 +80,6 @@ pub fn backup(items: &[(&str, &str, ItemKind)]) -> Manifest {
         items,
         source_statuses: sources.into_iter().map(status).collect(),
         metadata: Default::default(),
+        readings: Vec::new(),
     }
 }

@@ -123,6 +123,7 @@ fn manifest() -> Vec<u8> {
             state: Completeness::Complete,
         }],
         metadata: Default::default(),
+        readings: Vec::new(),
     };
     let mut bytes = Vec::new();
     let written: Result<(), ()> =

@@ -75,7 +75,8 @@ pub use manifest::file::{OpenedManifest, encrypt_list, encrypt_manifest, open_ma
 pub use manifest::merge::{ManifestDiff, ManifestItemChange, delta, diff, merge};
 pub use manifest::{
     BlobLocation, Completeness, FileTime, Item, ItemKey, ItemKind, MAX_SOURCE_BYTES, Manifest,
-    ManifestForm, ManifestTotals, Piece, RECORD_VALUE, SourceMetadata, SourceStatus, Xattr,
+    ManifestForm, ManifestTotals, Piece, RECORD_VALUE, SourceMetadata, SourceReading, SourceStatus,
+    Xattr,
 };
 pub use personal_key::{EncryptedPersonalKey, PersonalKey, PersonalKeyFile};
 pub use read_key::{KeyPackage, ReadKey, ReadKeyId};

@@ -9,7 +9,7 @@ use backup::source::{
     AtomicGroup, Entry, EntryAttributes, EntryVersion, SourceIssue, SourceIssues, StorageClass,
     UnknownPaths, ancestors,
 };
-use bundle::{BlobLocation, Item, ItemKey, ItemKind, Piece};
+use bundle::{BlobLocation, Item, ItemKey, ItemKind, Piece, SourceReading};
 use proto_types::BundleId;
 
 use super::changes::ItemListChanges;
@@ -93,6 +93,8 @@ pub(crate) struct SourceSurvey {
     pub(crate) is_as_last: bool,
     /// See [`backup::source::SourceListing::metadata`].
     pub(crate) metadata: Vec<u8>,
+    /// When this run read the source. Meaningless if `is_as_last`.
+    pub(crate) reading: SourceReading,
     /// Cursor into the previous backup's items.
     at: usize,
 }
@@ -135,6 +137,7 @@ impl SourceSurvey {
             is_failed: false,
             is_as_last: false,
             metadata: Vec::new(),
+            reading: SourceReading { source: source.to_owned(), ..SourceReading::default() },
             at,
         }
     }
@@ -212,6 +215,14 @@ impl SourceSurvey {
         let missing = missing.into_iter().filter_map(|item| u32::try_from(item).ok());
         self.dispositions.extend(missing.map(|item| EntryDisposition::CarriedOver { item }));
         self.dispositions.sort_by(|a, b| path_of(a).cmp(path_of(b)));
+    }
+
+    /// Records the entries that exist but could not be read. If one of them spoils an atomic group,
+    /// the whole source counts as unread.
+    pub(crate) fn note_unread(&mut self, collector: &ItemCollector, issues: &SourceIssues) {
+        let failed = issues.iter().filter(|(issue, _)| issue.details().still_exists);
+        let everything = (!incomplete_groups(self, &collector.missed).is_empty()).then(Vec::new);
+        self.reading.add_unread(failed.map(|(_, path)| path.clone()).chain(everything));
     }
 
     /// Marks every item with blobs in one of `bundles` for rereading.

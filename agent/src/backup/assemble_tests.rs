@@ -10,6 +10,7 @@ use proto_types::{DekId, LogTime, Sequence};
 use super::*;
 use crate::backup::base_manifest::BaseManifest;
 use crate::backup::previous::BackupHead;
+use crate::backup::readings;
 
 const HINT: EntryVersion = EntryVersion::new([4; EntryVersion::BYTES]);
 const A: BundleId = BundleId::from_bytes([0xa; 32]);
@@ -65,6 +66,7 @@ fn previous(base: Vec<Item>, current: Vec<Item>) -> PreviousBackup {
             items,
             source_statuses: vec![],
             metadata: Default::default(),
+            readings: Vec::new(),
         })
     };
     let (base, hints) = (manifest(base), vec![Some(HINT); current.len()]);
@@ -78,6 +80,7 @@ fn previous(base: Vec<Item>, current: Vec<Item>) -> PreviousBackup {
             .before(&delta, &base.items),
         hints,
         current,
+        readings: Vec::new(),
         needs: BTreeSet::new(),
         recovery: proto_types::KeyFingerprint::ZERO,
         is_absent: false,
@@ -316,4 +319,46 @@ fn backup_does_not_duplicate_reread_identical_items() {
     let issue = (SourceIssue::CHANGED_WHILE_READ, b"b".to_vec());
     let changes = assemble(&[touched], &mut encrypt_output(read, vec![issue]), Some(&known));
     assert_eq!(changes, ItemListChanges { hints: vec![(1, None)], ..ItemListChanges::default() });
+}
+
+#[test]
+fn readings_tell_read_skipped_and_failed_sources_apart() {
+    let at = LogTime::from_millis;
+    let last = SourceReading {
+        source: "directory".into(),
+        read_ms: at(10),
+        same_until_ms: at(5),
+        is_watched: true,
+        unread: vec![b"b".to_vec()],
+    };
+    let mut known = previous(vec![], vec![item("a", A, 1)]);
+    let skipped = || SourceSurvey { is_as_last: true, ..SourceSurvey::begin("directory", None) };
+    let record = |survey: SourceSurvey, known: &PreviousBackup| {
+        let surveys = [survey];
+        let mut found = readings::of(&surveys, Some(known), |_| true);
+        let allows_statement = readings::allow_statement(&surveys, &found, known, at(20));
+        (found.remove(0), allows_statement)
+    };
+    // The manifest is of an older release, and does not say that the source was complete.
+    let unknown = SourceReading { read_ms: at(0), same_until_ms: at(0), ..last.clone() };
+    let unknown = SourceReading { unread: vec![vec![]], ..unknown };
+    assert_eq!(record(skipped(), &known), (unknown.clone(), true));
+
+    known.readings = vec![last.clone()];
+    Arc::make_mut(&mut known.current).readings = vec![last.clone()];
+    let kept = SourceReading { same_until_ms: at(0), ..last.clone() };
+    assert_eq!(record(skipped(), &known), (kept, false));
+    let failed = SourceSurvey::of_unreachable("directory", Some(&known));
+    assert_eq!(record(failed, &known), (SourceReading { read_ms: at(10), ..unknown }, false));
+
+    // A statement needs a fresh read that missed the same parts.
+    for (read, missed, expected) in [(20, "b", true), (19, "b", false), (20, "c", false)] {
+        let mut survey = survey("directory", vec![entry(missed)], Some(&known));
+        (survey.reading.read_ms, survey.reading.same_until_ms) = (at(read), at(5));
+        let collector = simulate_read(&mut survey, |_| false);
+        survey.note_unread(&collector, &vec![(SourceIssue::UNREADABLE, missed.into())]);
+        let reading =
+            SourceReading { read_ms: at(read), unread: vec![missed.into()], ..last.clone() };
+        assert_eq!(record(survey, &known), (reading, expected));
+    }
 }

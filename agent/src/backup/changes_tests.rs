@@ -57,6 +57,7 @@ fn manifest(items: Vec<Item>) -> Manifest {
         items,
         source_statuses: vec![],
         metadata: Default::default(),
+        readings: Vec::new(),
     }
 }
 

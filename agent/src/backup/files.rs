@@ -11,7 +11,8 @@ use std::sync::Arc;
 use backup::files::create_private;
 use bundle::{
     BundleIdentity, Completeness, KeyBundleSecrets, KeyRequirements, Keyring, Manifest,
-    ManifestForm, ManifestTotals, ReaderRecord, RecoveryPublic, SourceMetadata, SourceStatus,
+    ManifestForm, ManifestTotals, ReaderRecord, RecoveryPublic, SourceMetadata, SourceReading,
+    SourceStatus,
 };
 use proto::env::Env;
 use proto::v1;
@@ -115,6 +116,7 @@ impl BackupFileBuilder<'_> {
         changes: ItemListChanges,
         source_statuses: Vec<SourceStatus>,
         metadata: SourceMetadata,
+        readings: Vec<SourceReading>,
         previous: Option<&PreviousBackup>,
         full: bool,
         keys_changed: bool,
@@ -129,6 +131,7 @@ impl BackupFileBuilder<'_> {
             items: Vec::new(),
             source_statuses,
             metadata,
+            readings,
         };
         let mut needs = KeyRequirements::of(changes.list(last));
         // The data keys of the manifest itself and of its base are needed too.

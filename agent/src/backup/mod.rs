@@ -18,6 +18,7 @@ mod fixed_key_tests;
 mod loss;
 pub(crate) mod notifier;
 mod previous;
+mod readings;
 mod version_cache;
 
 use bundle::OpenError;

@@ -79,6 +79,7 @@ mod tests {
             items: Vec::new(),
             source_statuses: Vec::new(),
             metadata: Default::default(),
+            readings: Vec::new(),
         });
         for (millis, is_partial) in [(1, false), (2, true)] {
             let (committed, manifest) = (LogTime::from_millis(millis), manifest.clone());

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use backup::keys::pin_store::SeenHead;
 use backup::source::EntryVersion;
 use backup::store::{BackupSelector, FleetBackupStore, read_small};
-use bundle::{BundleExpectation, Keyring, Manifest, OpenedManifest};
+use bundle::{BundleExpectation, Keyring, Manifest, OpenedManifest, SourceReading};
 use proto::fleet_client::FleetClient;
 use proto::v1::{self, ReadPurpose};
 use proto_types::{BundleId, BundleKind, ClusterId, FleetId, KeyFingerprint, Sequence};
@@ -52,6 +52,8 @@ pub(crate) struct PreviousBackup {
     pub(crate) current: Arc<Manifest>,
     /// The cached version of each item in `current`, if known.
     pub(crate) hints: Vec<Option<EntryVersion>>,
+    /// The readings of `current`, or the later ones of an unchanged backup.
+    pub(crate) readings: Vec<SourceReading>,
     /// Every bundle that the backup needs.
     pub(crate) needs: BTreeSet<BundleId>,
     /// Whether the coordinators lack some of those bundles, because they were restored from a
@@ -133,8 +135,19 @@ impl BundleLoader<'_> {
             (base, bundle::merge(base_id, opened.manifest, newest.manifest)?)
         };
         let needs = needs_of(&head, &base, &named);
+        let readings = current.readings.clone();
         let (current, hints, is_absent) = (Arc::new(current), vec![], false);
-        Ok(PreviousBackup { head, keyring, recovery, base, current, hints, needs, is_absent })
+        Ok(PreviousBackup {
+            head,
+            keyring,
+            recovery,
+            base,
+            current,
+            hints,
+            readings,
+            needs,
+            is_absent,
+        })
     }
 
     async fn manifest(

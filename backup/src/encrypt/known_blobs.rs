@@ -130,6 +130,7 @@ mod tests {
             items,
             source_statuses: vec![],
             metadata: Default::default(),
+            readings: Vec::new(),
         });
         let all = KnownBlobs::of(last.clone(), &BTreeSet::new());
         let found = [1, 2, 3, 4, 5].map(|number| all.get(id(number)));

@@ -199,6 +199,7 @@ impl SafetyFile {
             items,
             source_statuses: vec![self.source_status.clone()],
             metadata: Default::default(),
+            readings: Vec::new(),
         };
         let (encrypted, bytes) = bundle::encrypt_manifest(
             Vec::new(),

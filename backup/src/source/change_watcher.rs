@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use proto::env::{BoxFuture, Env};
+use proto_types::{BundleId, LogTime};
 use tokio_util::sync::CancellationToken;
 
 /// Watches a source and tracks the changes that are not backed up yet.
@@ -23,6 +24,13 @@ pub trait ChangeWatcher: Any + Send + Sync {
 
     /// Completes when the result of [`Self::due_in_millis`] may have changed.
     fn changed(&self) -> BoxFuture<'_, ()>;
+
+    /// Records that a backup begins to read the source, through the watch or not. Returns until when
+    /// the source is known to have been as in the manifest `previous`, or zero.
+    fn begin_reading(&self, previous: BundleId) -> LogTime;
+
+    /// Records that this manifest has what was read since [`Self::begin_reading`].
+    fn end_reading(&self, manifest: BundleId);
 
     /// Records that the last listing was committed in a backup.
     fn committed(&self);

@@ -23,7 +23,7 @@ use std::collections::BTreeSet;
 use std::num::NonZeroU32;
 
 use bundle::{FileTime, ItemKind, Xattr};
-use proto_types::Code;
+use proto_types::{Code, LogTime};
 
 pub use bundle::Xattr as Attribute;
 pub use change_watcher::{ChangeWatcher, ChangeWatchers};
@@ -124,6 +124,8 @@ pub struct SourceListing {
     pub unknown: UnknownPaths,
     /// Stored in the manifest: see [`bundle::SourceMetadata`]. Empty for most sources.
     pub metadata: Vec<u8>,
+    /// If the entries come from a cache that may be outdated, when it was last known to be current.
+    pub outdated_since: Option<LogTime>,
 }
 
 /// Subtrees whose contents are unknown. An item that cannot be listed is not treated as deleted.
@@ -147,6 +149,11 @@ impl UnknownPaths {
             (false, false) => None,
         };
         std::iter::once(path).chain(ancestors(path)).find_map(coverage).unwrap_or(false)
+    }
+
+    /// Returns the roots of the unknown subtrees.
+    pub fn into_roots(self) -> BTreeSet<Vec<u8>> {
+        self.paths
     }
 
     pub fn add(&mut self, path: Vec<u8>) {

@@ -9,7 +9,7 @@ use crate::ManifestError;
 use crate::manifest::{Item, ItemKey, Manifest, ManifestForm, ManifestTotals};
 
 /// Applies a delta to its base and returns the full manifest. The result has the delta's sequence
-/// number, key bundle and source statuses, and must match the delta's totals.
+/// number, key bundle, source statuses and readings, and must match the delta's totals.
 ///
 /// # Errors
 /// Returns [`ManifestError::WrongBase`] or [`ManifestError::WrongForm`] if the manifests do not
@@ -59,6 +59,7 @@ pub fn merge(
         totals: delta.totals,
         source_statuses: delta.source_statuses,
         metadata,
+        readings: delta.readings,
     })
 }
 
@@ -94,6 +95,7 @@ pub fn delta(
         totals: backup.totals,
         source_statuses: backup.source_statuses.clone(),
         metadata,
+        readings: backup.readings.clone(),
     })
 }
 

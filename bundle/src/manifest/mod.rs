@@ -10,7 +10,7 @@ pub(crate) mod wire;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto_types::{BundleId, DekId, LEAD_BYTES, Sequence};
+use proto_types::{BundleId, DekId, LEAD_BYTES, LogTime, Sequence};
 
 use crate::ManifestError;
 use crate::blob::{BlobId, BlobRef};
@@ -18,6 +18,8 @@ use crate::record::{MAX_BLOB_BYTES, MAX_ENCRYPTED_BYTES, MIN_ENCRYPTED_BYTES};
 
 /// Maximum length of a source label in bytes.
 pub const MAX_SOURCE_BYTES: usize = 255;
+/// Maximum size of a source's unread prefixes, counting one extra byte for each.
+const MAX_UNREAD_BYTES: usize = 1024;
 
 /// The items of a backup, either as a full list or as a delta against a full manifest.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,6 +39,53 @@ pub struct Manifest {
     /// Full: the metadata of every source that has any. Delta: only the entries that differ from the base, where
     /// an empty value removes the entry.
     pub metadata: SourceMetadata,
+    /// When each source was read, sorted by source. Complete even in a delta. Empty in manifests of
+    /// older releases.
+    pub readings: Vec<SourceReading>,
+}
+
+/// When a source was read, and which parts of it were not.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct SourceReading {
+    /// The source's label.
+    pub source: String,
+    /// When reading began, by the agent's clock. A skipped or failed source keeps its earlier value.
+    /// Zero if unknown.
+    pub read_ms: LogTime,
+    /// Until when the predecessor manifest's items of this source were known to be current: the
+    /// first change that a watch saw, the last time at which it was healthy, or else the start of
+    /// this backup. Zero without such proof.
+    pub same_until_ms: LogTime,
+    /// Whether the agent watches the source for changes.
+    pub is_watched: bool,
+    /// Sorted prefixes of the paths that the latest read could not list or read. Items there were
+    /// carried over from an earlier backup, or may be missing. One empty prefix means everything. A
+    /// skipped source keeps its earlier value.
+    pub unread: Vec<Vec<u8>>,
+}
+
+impl SourceReading {
+    /// Returns whether the path is one of `unread` or below one. A prefix matches whole path
+    /// components, unless it is empty or ends in `/`.
+    pub fn is_unread(&self, path: &[u8]) -> bool {
+        self.unread.iter().any(|prefix| {
+            path.strip_prefix(prefix.as_slice()).is_some_and(|rest| {
+                matches!(prefix.last(), None | Some(b'/'))
+                    || matches!(rest.first(), None | Some(b'/'))
+            })
+        })
+    }
+
+    /// Adds prefixes to `unread`. If they get too many, everything counts as unread.
+    pub fn add_unread(&mut self, prefixes: impl IntoIterator<Item = Vec<u8>>) {
+        self.unread.extend(prefixes);
+        self.unread.sort_unstable();
+        self.unread.dedup();
+        let bytes: usize = self.unread.iter().map(|prefix| prefix.len() + 1).sum();
+        if bytes > MAX_UNREAD_BYTES || self.unread.first().is_some_and(Vec::is_empty) {
+            self.unread = vec![Vec::new()];
+        }
+    }
 }
 
 /// Data that describes a source and is not restorable, such as Kubernetes API discovery, by source name. Each kind
@@ -414,6 +463,9 @@ impl Manifest {
         }
         if !self.source_statuses.is_sorted_by(|a, b| a.source < b.source) {
             return Err(ManifestError::Field { what: "its source statuses are out of order" });
+        }
+        if !self.readings.is_sorted_by(|a, b| a.source < b.source) {
+            return Err(ManifestError::Field { what: "its source readings are out of order" });
         }
         match self.form {
             ManifestForm::Full if self.totals != ManifestTotals::of(items.clone()) => {

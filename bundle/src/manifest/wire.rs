@@ -8,13 +8,13 @@ use std::collections::{BTreeMap, HashMap};
 use std::hash::Hash;
 
 use prost::Message;
-use proto_types::{BundleId, DekId, Sequence};
+use proto_types::{BundleId, DekId, LogTime, Sequence};
 
 use crate::ManifestError;
 use crate::blob::BlobId;
 use crate::manifest::{
     BlobLocation, Completeness, FileTime, Item, ItemKey, ItemKind, Manifest, ManifestForm,
-    ManifestTotals, Piece, SourceStatus, Xattr,
+    ManifestTotals, Piece, SourceReading, SourceStatus, Xattr,
 };
 
 /// Maximum size of one message. It is enough for a 4 TiB item in 1 MiB blobs.
@@ -48,6 +48,22 @@ struct HeadWire {
     removed_count: u64,
     #[prost(btree_map = "string, bytes", tag = "13")]
     metadata: BTreeMap<String, Vec<u8>>,
+    #[prost(message, repeated, tag = "14")]
+    readings: Vec<ReadingWire>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct ReadingWire {
+    #[prost(string, tag = "1")]
+    source: String,
+    #[prost(uint64, tag = "2")]
+    read_ms: u64,
+    #[prost(uint64, tag = "3")]
+    same_until_ms: u64,
+    #[prost(bool, tag = "4")]
+    is_watched: bool,
+    #[prost(bytes = "vec", repeated, tag = "5")]
+    unread: Vec<Vec<u8>>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -173,6 +189,7 @@ impl<'a, I: Iterator<Item = &'a Item> + Clone> ManifestWriter<'a, I> {
             item_count,
             removed_count: manifest.form.removed().len() as u64,
             metadata: manifest.metadata.clone(),
+            readings: manifest.readings.iter().map(reading_to_wire).collect(),
         };
         Self { manifest, items, head, bundles, deks, sources }
     }
@@ -382,6 +399,7 @@ impl ManifestHead {
             totals,
             source_statuses,
             metadata: wire.metadata,
+            readings: wire.readings.into_iter().map(reading_from_wire).collect(),
         };
         Ok(Self {
             manifest,
@@ -478,6 +496,29 @@ fn source_status_from_wire(wire: SourceStatusWire) -> Result<SourceStatus, Manif
         _ => return Err(invalid_manifest("a source has no status")),
     };
     Ok(SourceStatus { source: wire.source, state })
+}
+
+fn reading_to_wire(reading: &SourceReading) -> ReadingWire {
+    ReadingWire {
+        source: reading.source.clone(),
+        read_ms: reading.read_ms.as_millis(),
+        same_until_ms: reading.same_until_ms.as_millis(),
+        is_watched: reading.is_watched,
+        unread: reading.unread.clone(),
+    }
+}
+
+/// Too many prefixes count as everything, so that they never keep a backup from opening.
+fn reading_from_wire(wire: ReadingWire) -> SourceReading {
+    let mut reading = SourceReading {
+        source: wire.source,
+        read_ms: LogTime::from_millis(wire.read_ms),
+        same_until_ms: LogTime::from_millis(wire.same_until_ms),
+        is_watched: wire.is_watched,
+        unread: Vec::new(),
+    };
+    reading.add_unread(wire.unread);
+    reading
 }
 
 /// A message and the bytes that follow it.

@@ -161,6 +161,7 @@ impl ClusterFixture {
                 state: Completeness::Complete,
             }],
             metadata: Default::default(),
+            readings: Vec::new(),
         };
         let (full_bundle, full_file) =
             encrypt_manifest(Vec::new(), &keyring, &identity(1), BundleId::ZERO, &full, &random)

@@ -2,11 +2,11 @@
 
 use bundle::{
     BlobLocation, Completeness, FileTime, Item, ItemKey, ItemKind, Manifest, ManifestError,
-    ManifestForm, ManifestTotals, OpenError, Piece, SealError, SourceStatus, Xattr, delta, diff,
-    encrypt_manifest, merge, open_manifest,
+    ManifestForm, ManifestTotals, OpenError, Piece, SealError, SourceReading, SourceStatus, Xattr,
+    delta, diff, encrypt_manifest, merge, open_manifest,
 };
 use proptest::prelude::*;
-use proto_types::{BundleId, BundleKind, Code, DekId, Sequence};
+use proto_types::{BundleId, BundleKind, Code, DekId, LogTime, Sequence};
 
 use crate::cluster_fixture::{ClusterFixture, CounterRandom, header_of, identity, item};
 
@@ -88,6 +88,39 @@ fn manifest_without_items_round_trips() {
     };
     let file = encrypt(&world, 1, &empty);
     assert_eq!(open_manifest(&file, &world.keyring, &world.expect()).unwrap().manifest, empty);
+}
+
+#[test]
+fn manifest_readings_round_trip_and_are_bounded() {
+    let world = ClusterFixture::new(1);
+    let reopen = |manifest: &Manifest| {
+        let file = encrypt(&world, 1, manifest);
+        open_manifest(&file, &world.keyring, &world.expect()).unwrap().manifest
+    };
+    let reading = SourceReading {
+        source: "a".into(),
+        read_ms: LogTime::from_millis(9),
+        same_until_ms: LogTime::from_millis(7),
+        is_watched: true,
+        unread: vec![b"apps".to_vec(), b"team/".to_vec()],
+    };
+    for path in ["apps", "apps/x", "team/x"] {
+        assert!(reading.is_unread(path.as_bytes()), "{path}");
+    }
+    for path in ["", "apps.io/x", "team"] {
+        assert!(!reading.is_unread(path.as_bytes()), "{path}");
+    }
+    let mut manifest = Manifest { readings: vec![reading.clone()], ..world.full.clone() };
+    assert_eq!(reopen(&manifest), manifest);
+    let change = delta(world.full_id, &manifest, &manifest).unwrap();
+    assert_eq!(merge(world.full_id, world.full.clone(), change).unwrap(), manifest);
+
+    manifest.readings[0].unread.push(vec![b'x'; 1024]);
+    let bounded = reopen(&manifest).readings.remove(0);
+    assert_eq!(bounded.unread, [b""]);
+    assert!(bounded.is_unread(b"other"));
+    manifest.readings.push(reading);
+    assert!(manifest.check().is_err());
 }
 
 #[test]
@@ -376,6 +409,7 @@ fn any_manifest(sequence: u64) -> impl Strategy<Value = Manifest> {
                     state: Completeness::Failed(reason),
                 }],
                 metadata: Default::default(),
+                readings: Vec::new(),
             }
         },
     )

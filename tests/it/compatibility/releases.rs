@@ -107,6 +107,8 @@ async fn upgrade_from(old: &Path) {
     agent.start().await;
     std::fs::write(source.join("app.yaml"), "replicas: 8\n").expect("made");
     assert_eq!(agent.backup().await, 8);
+    let by_old = restored(&agent, &old_cli, NEWEST, &fleet.scratch("new-by-old")).await;
+    assert_same(&Tree::read(&source), &by_old);
 
     // The new binary reads the old binary's files.
     let inspected = new_cli.json(&["snapshot", "inspect", text(&snapshot)]).await;

@@ -157,6 +157,7 @@ impl BackupFiles {
                 state: Completeness::Complete,
             }],
             metadata: Default::default(),
+            readings: Vec::new(),
         };
         let manifest = TestBundle::new(
             bundle::encrypt_manifest(

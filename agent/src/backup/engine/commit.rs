@@ -7,7 +7,7 @@ use std::sync::Arc;
 use backup::encrypt::EncryptError;
 use backup::progress::{Phase, ProgressEvent};
 use backup::source::EntryVersion;
-use bundle::{Keyring, Manifest};
+use bundle::{Keyring, Manifest, SourceReading};
 use bytes::Bytes;
 use proto::v1::backup_client::BackupClient;
 use proto::{ApiError, v1};
@@ -210,11 +210,13 @@ impl BackupRun<'_> {
         &self,
         previous: Option<PreviousBackup>,
         changes: ItemListChanges,
+        readings: Vec<SourceReading>,
         backup: v1::Point,
         source_issues: SourceIssueCounts,
     ) -> Result<BackupRunOutcome, BackupError> {
         let mut previous = previous.ok_or(EncryptError::Lost)?;
         previous.head.sequence = Sequence::new(backup.sequence);
+        previous.readings = readings;
         let notes = changes.cache_updates(&previous.current.items);
         for (place, hint) in changes.hints {
             previous.hints[place as usize] = hint;
@@ -266,6 +268,7 @@ impl BackupRun<'_> {
             keyring,
             recovery: self.engine.recovery.fingerprint(),
             base: made.base,
+            readings: made.backup.readings.clone(),
             current: Arc::new(Manifest { items, ..made.backup }),
             hints,
             needs: made.needs,

@@ -399,6 +399,13 @@ impl Engine {
         self.status.incomplete = findings::incomplete(&source_issues);
         self.status.read_failures = read_failures;
         self.tables.record(&previous.current.source_statuses, &self.env).await;
+        for status in &previous.current.source_statuses {
+            if let Some(follower) = self.followers.get(&status.source)
+                && findings::was_read(&status.state)
+            {
+                follower.end_reading(previous.head.manifest);
+            }
+        }
         self.previous = Some(previous);
         self.announce_backup(backup.committed_ms, is_partial);
         if let Some(session) = &mut self.session {

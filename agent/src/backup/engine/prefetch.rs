@@ -9,6 +9,7 @@ use backup::progress::Progress;
 use backup::source::{Source, SourceConfig, SourceError, SourceOpenContext};
 use bundle::Item;
 use futures::future::{BoxFuture, join_all};
+use proto_types::LogTime;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
@@ -28,6 +29,7 @@ pub(super) struct PrefetchedSources(Arc<Mutex<BTreeMap<String, PrefetchedSource>
 
 struct PrefetchedSource {
     opened: OpenResult,
+    started: LogTime,
     /// The source's items in the newest backup when it was opened.
     base: Vec<Item>,
 }
@@ -37,11 +39,15 @@ impl PrefetchedSources {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Removes and returns a source. Discards a snapshot if another backup has read the source
-    /// since, because the snapshot may be the older of the two.
-    pub(super) fn take(&self, name: &str, previous: Option<&PreviousBackup>) -> Option<OpenResult> {
-        let PrefetchedSource { opened, base } = self.lock().remove(name)?;
-        (opened.is_err() || base == items_of(name, previous)).then_some(opened)
+    /// Removes and returns a source, and when opening it began. Discards a snapshot if another
+    /// backup has read the source since, because the snapshot may be the older of the two.
+    pub(super) fn take(
+        &self,
+        name: &str,
+        previous: Option<&PreviousBackup>,
+    ) -> Option<(OpenResult, LogTime)> {
+        let PrefetchedSource { opened, started, base } = self.lock().remove(name)?;
+        (opened.is_err() || base == items_of(name, previous)).then_some((opened, started))
     }
 }
 
@@ -106,7 +112,9 @@ impl Engine {
                         spool: &spool,
                     };
                     let opened = config.settings.open(&config.name, &opening);
-                    prefetched.lock().insert(config.name, PrefetchedSource { opened, base });
+                    prefetched
+                        .lock()
+                        .insert(config.name, PrefetchedSource { opened, started, base });
                 };
                 async move { env.blocking("prefetch a source", open).await }
             })

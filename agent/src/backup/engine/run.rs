@@ -13,7 +13,7 @@ use backup::source::{
     MemorySource, Source, SourceConfig, SourceError, SourceIssue, SourceIssues as Paths,
     SourceOpenContext,
 };
-use bundle::{BundleIdentity, Keyring};
+use bundle::{BundleIdentity, Keyring, SourceReading};
 use proto::v1;
 use proto::v1::catalog_client::CatalogClient;
 use proto_types::{BundleId, LogTime, Sequence};
@@ -30,6 +30,7 @@ use crate::backup::files::{self, BackupFileBuilder, PreparedBackup};
 use crate::backup::findings::{self, SourceIssueCounts};
 use crate::backup::loss::CommittedChange;
 use crate::backup::previous::PreviousBackup;
+use crate::backup::readings;
 use crate::upload::UploadFile;
 
 /// One backup run.
@@ -62,7 +63,7 @@ impl Drop for SourceCloseGuard {
 /// The result of reading the items that may have changed.
 enum ReadOutcome {
     /// Only the item versions changed, and those are worth caching.
-    Unchanged(Box<ItemListChanges>),
+    Unchanged(Box<ItemListChanges>, Vec<SourceReading>),
     Changed(Box<PreparedBackup>),
 }
 
@@ -177,16 +178,19 @@ impl BackupRun<'_> {
         if errors.len() == sources.len() {
             return Err(BackupError::Sources(errors));
         }
+        let readings = self.readings(&surveys, previous.as_ref());
         if let Some(known) = &previous
             && !self.request.full
             && !self.keys_due(known)
             && assemble::is_unchanged(&surveys, known)
             && files::source_statuses(&surveys, &source_issues) == known.current.source_statuses
+            && readings::allow_statement(&surveys, &readings, known, self.started)
         {
             let backup = self.commit_unchanged(known).await?;
             return self.acknowledge_unchanged(
                 previous,
                 ItemListChanges::default(),
+                readings,
                 backup,
                 source_issues,
             );
@@ -194,6 +198,14 @@ impl BackupRun<'_> {
         // Boxed, because most backups do not get here and every enclosing future would grow by its
         // size.
         Box::pin(self.back_up_changes(sources, surveys, source_issues, previous)).await
+    }
+
+    fn readings(
+        &self,
+        surveys: &[SourceSurvey],
+        previous: Option<&PreviousBackup>,
+    ) -> Vec<SourceReading> {
+        readings::of(surveys, previous, |source| self.engine.followers.contains_key(source))
     }
 
     /// Copies the previously reported issues of a source that is carried over.
@@ -211,7 +223,7 @@ impl BackupRun<'_> {
     ) -> Result<Vec<SurveyResult>, BackupError> {
         let config = &self.engine.config;
         let (configs, state_dir) = (config.sources.clone(), config.state_dir.clone());
-        let followers = self.request.changes_only.then(|| self.engine.followers.clone());
+        let (followers, changes_only) = (self.engine.followers.clone(), self.request.changes_only);
         let (started, spool) = (self.started, self.spool.clone());
         let (progress, over) = (Arc::downgrade(&self.progress), CancellationToken::new());
         let _ends = over.clone().drop_guard();
@@ -221,12 +233,13 @@ impl BackupRun<'_> {
         let prefetched = (!is_partial).then(|| self.engine.prefetched.clone());
         let survey = move |config: &SourceConfig| {
             let previous = previous.as_deref();
+            let follower = followers.get(&config.name);
             let opening = SourceOpenContext {
                 state_dir: &state_dir,
                 sources: &configs,
                 items: previous.map_or(&[][..], |previous| &previous.current.items),
                 metadata: assemble::metadata_of(previous, &config.name),
-                follower: followers.as_ref().and_then(|all| all.get(&config.name).cloned()),
+                follower: follower.filter(|_| changes_only).cloned(),
                 is_partial,
                 progress: &progress,
                 over: &over,
@@ -253,8 +266,11 @@ impl BackupRun<'_> {
                     status.source == config.name && !findings::was_read(&status.state)
                 })
             };
+            let manifest = previous.map_or(BundleId::ZERO, |previous| previous.head.manifest);
+            let same_until = follower.map_or(LogTime::ZERO, |it| it.begin_reading(manifest));
+            let began = opened.as_ref().map_or(started, |(_, began)| *began);
             let source = match opened {
-                Some(opened) => opened?,
+                Some((opened, _)) => opened?,
                 None if is_deferred || is_retry => prefetch::open_briefly(config, &opening)?,
                 None => config.settings.open(&config.name, &opening)?,
             };
@@ -262,6 +278,9 @@ impl BackupRun<'_> {
             let listing = source.list(&mut |entry| survey.add(entry, previous))?;
             survey.carry_over(&listing.unknown, |path| source.selects(path), previous);
             survey.metadata = listing.metadata;
+            survey.reading.read_ms = listing.outdated_since.unwrap_or(began).min(began);
+            survey.reading.same_until_ms = same_until.min(survey.reading.read_ms);
+            survey.reading.add_unread(listing.unknown.into_roots());
             Ok((source, survey, listing.source_issues))
         };
         let all = config.sources.clone();
@@ -333,13 +352,15 @@ impl BackupRun<'_> {
             let encrypting = move || encrypt::encrypt(&input, to_read);
             let mut output = self.engine.env.blocking("read and encrypt", encrypting).await??;
             let lost_one = |survey: &SourceSurvey| SourceError::stopped_responding(&survey.source);
-            for ((survey, found), lost) in
-                surveys.iter_mut().zip(&output.source_issues).zip(&output.lost)
+            let results = output.collectors.iter().zip(&output.source_issues);
+            for ((survey, (collector, found)), lost) in
+                surveys.iter_mut().zip(results).zip(&output.lost)
             {
                 if *lost {
                     *survey = self.carry_over(&lost_one(survey), &mut source_issues, known)?;
                 } else {
                     self.record_issues(&mut source_issues, &survey.source, found)?;
+                    survey.note_unread(collector, found);
                 }
             }
             read_failures = self.record_read_failures(&sources)?;
@@ -350,13 +371,15 @@ impl BackupRun<'_> {
                 self.verify_sources(&sources, &mut surveys, &mut source_issues, known).await?;
             let changes = assemble::assemble(&surveys, &mut output, known);
             let source_statuses = files::source_statuses(&surveys, &source_issues);
+            let readings = self.readings(&surveys, known);
             if let Some(known) = known
                 && !self.request.full
                 && !rotated
                 && changes.is_same_list()
                 && source_statuses == known.current.source_statuses
+                && readings::allow_statement(&surveys, &readings, known, self.started)
             {
-                return Ok(ReadOutcome::Unchanged(Box::new(changes)));
+                return Ok(ReadOutcome::Unchanged(Box::new(changes), readings));
             }
             let files = BackupFileBuilder {
                 env: &self.engine.env,
@@ -389,6 +412,7 @@ impl BackupRun<'_> {
                 changes,
                 source_statuses,
                 metadata,
+                readings,
                 known,
                 full,
                 rotated,
@@ -398,11 +422,16 @@ impl BackupRun<'_> {
         };
         let prepared = upload.send_during(full_bundles, Box::pin(preparing)).await?;
         match prepared {
-            ReadOutcome::Unchanged(changes) => {
+            ReadOutcome::Unchanged(changes, readings) => {
                 upload.end_lease().await;
                 let backup = self.commit_unchanged(known.ok_or(EncryptError::Lost)?).await?;
-                let outcome =
-                    self.acknowledge_unchanged(previous, *changes, backup, source_issues)?;
+                let outcome = self.acknowledge_unchanged(
+                    previous,
+                    *changes,
+                    readings,
+                    backup,
+                    source_issues,
+                )?;
                 Ok(BackupRunOutcome { read_failures, ..outcome })
             }
             ReadOutcome::Changed(made) => {

@@ -56,6 +56,7 @@ fn manifest(number: u64, source: &str, paths: &[&str]) -> Manifest {
             state: Completeness::Complete,
         }],
         metadata: Default::default(),
+        readings: Vec::new(),
     }
 }
 

@@ -67,6 +67,7 @@ fn manifest(sequence: u64, kind: &SourceKind, content: &Content) -> Manifest {
     };
     Manifest {
         metadata: Default::default(),
+        readings: Vec::new(),
         sequence: Sequence::new(sequence),
         key_bundle: BundleId::ZERO,
         form: ManifestForm::Full,

@@ -34,6 +34,7 @@ fn manifest(items: Vec<Item>, sources: usize) -> Manifest {
         items,
         source_statuses: (0..sources).map(status).collect(),
         metadata: Default::default(),
+        readings: Vec::new(),
     }
 }
 

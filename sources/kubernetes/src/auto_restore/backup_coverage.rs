@@ -176,6 +176,7 @@ mod tests {
             items,
             source_statuses: vec![SourceStatus { source: "kubernetes".to_owned(), state }],
             metadata: Default::default(),
+            readings: Vec::new(),
         }
     }
 

@@ -196,6 +196,7 @@ async fn read_back(
                 items,
                 source_statuses,
                 metadata: Default::default(),
+                readings: Vec::new(),
             };
             if let Some(objects) = record.record_earlier(&manifest) {
                 flow = search.visit(sequence, info.committed_ms.as_millis(), objects);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use backup::source::ChangeWatcher;
 use proto::env::{BoxFuture, Env};
+use proto_types::{BundleId, LogTime};
 use tokio_util::sync::CancellationToken;
 
 use super::mirror::ClusterMirror;
@@ -46,6 +47,14 @@ impl ChangeWatcher for KubernetesChangeWatcher {
 
     fn changed(&self) -> BoxFuture<'_, ()> {
         Box::pin(self.mirror.wakeup.notified())
+    }
+
+    fn begin_reading(&self, previous: BundleId) -> LogTime {
+        self.mirror.begin_reading(previous)
+    }
+
+    fn end_reading(&self, manifest: BundleId) {
+        self.mirror.end_reading(manifest);
     }
 
     fn committed(&self) {

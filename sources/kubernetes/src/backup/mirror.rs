@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use backup::source::{SourceIssue, StorageClass};
 use proto_types::env::Clock;
+use proto_types::{BundleId, LogTime};
 use tokio::sync::Notify;
 use zeroize::Zeroizing;
 
@@ -85,6 +86,13 @@ struct MirrorState {
     silent: BTreeMap<Option<KindName>, SilentPeriod>,
     /// Whether the stale state has already triggered a backup.
     was_stalled: bool,
+    /// When each kind was last listed, and whether it supports watches.
+    listed: BTreeMap<KindName, (u64, bool)>,
+    /// Until when the cluster stayed as a backup last read it: `u64::MAX` if it still does, and
+    /// `None` if the watches did not cover that read.
+    read_same_until: Option<u64>,
+    /// The same for the last read that was committed, with its manifest.
+    committed_same_until: Option<(BundleId, u64)>,
 }
 
 /// An object received from a list or watch.
@@ -123,6 +131,7 @@ impl ClusterMirror {
     pub(crate) fn record_silence(&self, of: Option<&KindName>, since: u64) -> bool {
         let now = self.now();
         let (is_stalled, is_new) = self.with(|state| {
+            state.doubt(since);
             let silence = SilentPeriod { since, is_stalled: false };
             let silence = state.silent.entry(of.cloned()).or_insert(silence);
             silence.is_stalled = now.saturating_sub(silence.since) >= STALE_MILLIS;
@@ -187,7 +196,7 @@ impl ClusterMirror {
             state.silent.retain(|of, _| of.as_ref().is_none_or(|kind| followed.contains(kind)));
             state.check_recovered(now);
             for kind in followed {
-                state.status.entry(kind.clone()).or_insert(KindWatchState::Filling);
+                state.expect_kind(kind.clone(), now);
             }
             let gone: Vec<KindName> =
                 state.objects.keys().filter(|kind| !followed.contains(kind)).cloned().collect();
@@ -204,9 +213,10 @@ impl ClusterMirror {
 
     /// Registers kinds that have not been listed yet.
     pub(crate) fn expect_kinds(&self, kinds: Vec<KindName>) {
+        let now = self.now();
         self.with(|state| {
             for kind in kinds {
-                state.status.entry(kind).or_insert(KindWatchState::Filling);
+                state.expect_kind(kind, now);
             }
         });
     }
@@ -219,6 +229,7 @@ impl ClusterMirror {
             let (kept, gone): (BTreeMap<_, _>, BTreeMap<_, _>) =
                 objects.into_iter().partition(|(path, _)| existing.contains(path));
             state.objects.insert(kind.name.clone(), kept);
+            state.listed.insert(kind.name.clone(), (now, kind.supports("watch")));
             gone.keys().for_each(|path| state.forget(path));
             let status = state.status.entry(kind.name.clone()).or_insert(KindWatchState::Filling);
             let was_unreadable = matches!(status, KindWatchState::Unreadable(..));
@@ -235,9 +246,11 @@ impl ClusterMirror {
 
     /// Marks a watched kind as being listed again, because its cached objects may be outdated.
     pub(crate) fn mark_relisting(&self, kind: &KindName) {
+        let now = self.now();
         self.with(|state| {
             if let Some(status @ KindWatchState::Following) = state.status.get_mut(kind) {
                 *status = KindWatchState::Filling;
+                state.doubt(now);
             }
         });
     }
@@ -367,8 +380,31 @@ impl ClusterMirror {
             }
             state.pending = None;
             state.taken = state.changes;
+            state.begin_reading();
+            found.listing.outdated_since = state.outdated_since().map(|at| self.wall_time(at));
             Some(found)
         })
+    }
+
+    /// See [`backup::source::ChangeWatcher::begin_reading`].
+    pub(crate) fn begin_reading(&self, previous: BundleId) -> LogTime {
+        self.with(|state| {
+            state.begin_reading();
+            let proof = state.committed_same_until.filter(|(manifest, _)| *manifest == previous);
+            proof.map_or(LogTime::ZERO, |(_, until)| self.wall_time(until))
+        })
+    }
+
+    /// See [`backup::source::ChangeWatcher::end_reading`].
+    pub(crate) fn end_reading(&self, manifest: BundleId) {
+        self.with(|state| {
+            state.committed_same_until = state.read_same_until.map(|until| (manifest, until));
+        });
+    }
+
+    /// Converts a monotonic time. A time in the future becomes the present.
+    fn wall_time(&self, at: u64) -> LogTime {
+        self.clock.now().minus_millis(self.now().saturating_sub(at))
     }
 
     /// Returns a marker that changes whenever the result of [`ClusterMirror::objects`] may change.
@@ -493,7 +529,37 @@ impl MirrorState {
             && self.status.values().all(|status| *status != KindWatchState::Filling)
     }
 
+    /// Returns since when a silent or polled kind may have changed unnoticed.
+    fn outdated_since(&self) -> Option<u64> {
+        let polled =
+            self.listed.iter().filter(|(kind, (_, can_watch))| match self.status.get(*kind) {
+                Some(KindWatchState::Following) => !*can_watch,
+                status => matches!(status, Some(KindWatchState::Unwatched(_))),
+            });
+        polled.map(|(_, (at, _))| *at).chain(self.silent.values().map(|it| it.since)).min()
+    }
+
+    fn begin_reading(&mut self) {
+        let is_healthy = self.is_synced() && self.outdated_since().is_none();
+        self.read_same_until = is_healthy.then_some(u64::MAX);
+    }
+
+    /// Records that the cluster may differ from every earlier read since this time.
+    fn doubt(&mut self, since: u64) {
+        self.read_same_until = self.read_same_until.map(|until| until.min(since));
+        if let Some((_, until)) = &mut self.committed_same_until {
+            *until = since.min(*until);
+        }
+    }
+
+    fn expect_kind(&mut self, kind: KindName, now: u64) {
+        if *self.status.entry(kind).or_insert(KindWatchState::Filling) == KindWatchState::Filling {
+            self.doubt(now);
+        }
+    }
+
     fn change(&mut self, now: u64) {
+        self.doubt(now);
         self.changes += 1;
         self.pending = Some(DebouncedChanges::with_change(self.pending, now));
     }
@@ -530,7 +596,6 @@ mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};
 
     use backup::patterns::Patterns;
-    use proto_types::LogTime;
 
     use super::*;
     use crate::AutoRestore;
@@ -540,7 +605,7 @@ mod tests {
 
     impl Clock for MirrorTestClock {
         fn now(&self) -> LogTime {
-            LogTime::from_millis(0)
+            LogTime::from_millis(self.elapsed_millis())
         }
         fn elapsed_millis(&self) -> u64 {
             self.0.load(Ordering::Relaxed)
@@ -555,7 +620,7 @@ mod tests {
             namespaced: true,
             has_status: true,
             is_mixed: false,
-            verbs: ["create", "get", "list"].map(str::to_owned).to_vec(),
+            verbs: ["create", "get", "list", "watch"].map(str::to_owned).to_vec(),
         }
     }
 
@@ -690,6 +755,47 @@ mod tests {
         assert_eq!(paths(&mirror).len(), 3);
         mirror.put(seen("made", "3"));
         assert_eq!(mirror.due_in_millis(), Some(500));
+    }
+
+    #[test]
+    fn kubernetes_mirror_vouches_only_for_watched_time() {
+        let clock = Arc::new(MirrorTestClock::default());
+        let at = |millis| clock.0.store(millis, Ordering::Relaxed);
+        let mirror = ClusterMirror::new(clock.clone());
+        let manifest = BundleId::from_bytes([1; 32]);
+        let back_up = |millis| {
+            at(millis);
+            let same_until = mirror.begin_reading(manifest).as_millis();
+            mirror.end_reading(manifest);
+            same_until
+        };
+        let outdated = || mirror.snapshot().unwrap().listing.outdated_since.map(LogTime::as_millis);
+        mirror.set_cluster(Zeroizing::new(b"{}".to_vec()));
+        mirror.set_kinds(ServedKinds::default(), &[kind().name]);
+        assert_eq!(back_up(10), 0);
+        fill(&mirror, vec![seen("a", "1")]);
+        // The watch began after the first read.
+        assert_eq!([back_up(20), back_up(30)], [0, 30]);
+        assert_eq!((mirror.begin_reading(BundleId::ZERO), outdated()), (LogTime::ZERO, None));
+        // The first change counts, even after a backup that was not committed.
+        at(40);
+        mirror.put(seen("a", "2"));
+        at(45);
+        mirror.snapshot().unwrap();
+        mirror.put(seen("a", "3"));
+        assert_eq!(back_up(50), 40);
+        at(60);
+        mirror.record_silence(Some(&kind().name), 55);
+        assert_eq!((outdated(), back_up(70)), (Some(55), 55));
+        mirror.record_response(Some(&kind().name));
+        assert_eq!(back_up(80), 0);
+        at(90);
+        mirror.mark_relisting(&kind().name);
+        at(95);
+        fill(&mirror, vec![seen("a", "3")]);
+        assert_eq!(back_up(100), 90);
+        mirror.mark_unwatched(&kind().name, "no".to_owned());
+        assert_eq!((outdated(), back_up(110), back_up(120)), (Some(95), 100, 0));
     }
 
     #[test]

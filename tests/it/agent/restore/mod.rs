@@ -487,6 +487,7 @@ fn forge(story: &AgentFixture, cluster: ClusterId) {
         totals: bundle::ManifestTotals::default(),
         source_statuses: vec![],
         metadata: Default::default(),
+        readings: Vec::new(),
     };
     let none = proto_types::BundleId::ZERO;
     let (_, bytes) =
