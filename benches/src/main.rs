@@ -71,12 +71,18 @@ struct PeersArgs {
     /// and run `distance` three times with 1 GiB instead of once with 16 MiB
     #[arg(long)]
     tenfold: bool,
-    /// Repeat the slow measurements of `small-files`, `large-file`, `kubernetes` and `distance` at most this often
+    /// Repeat the slow measurements of `small-files`, `large-file`, `kubernetes`, `distance` and `history` at most this often
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(1..))]
     runs: Option<u8>,
     /// Number of agents in the `management` and `access` groups (repeatable)
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=4000))]
     agents: Vec<u16>,
+    /// Number of backups in the `history` group
+    #[arg(long, value_name = "COUNT", default_value_t = 3000, value_parser = clap::value_parser!(u32).range(100..))]
+    backups: u32,
+    /// Also run the commands of the `history` group with this binary, such as an earlier release
+    #[arg(long, value_name = "FILE")]
+    baseline: Option<PathBuf>,
     /// The `manifests` directory of kube-prometheus, as real objects for the `storage` group
     #[arg(long, value_name = "DIR")]
     manifests: Option<PathBuf>,
@@ -100,12 +106,16 @@ enum BenchmarkGroup {
     Rates,
     /// 10,000 objects on a real Kubernetes API server: backup, restore and watch
     Kubernetes,
+    /// strongroom's Kubernetes client, compared with kube's own: connections and lists
+    Client,
     /// Size of a first Kubernetes backup, compared with a tar.gz
     Storage,
     /// Backups and reads with the coordinators 100 ms away and a bucket 50 ms away
     Distance,
     /// `changes` over 300 clusters
     Changes,
+    /// Time and memory of `history`, `changes`, `find` and `restore --deleted` over many tiny backups
+    History,
     /// `find --content` over 20 clusters with 2,000 objects and 100 backups each
     Search,
     /// A watching agent at 10 changes a second: the delay of a backup, CPU, bytes and requests
@@ -160,6 +170,11 @@ fn peers(arguments: &PeersArgs) -> Result<()> {
         arguments.manifests.as_ref().is_none_or(|path| path.join("setup").is_dir()),
         "--manifests must be the `manifests` directory of kube-prometheus, which contains `setup`"
     );
+    ensure!(
+        arguments.baseline.is_none() || wanted(BenchmarkGroup::History),
+        "--baseline applies only to the `history` group"
+    );
+    let baseline = arguments.baseline.as_deref().map(StrongroomBinary::at).transpose()?;
     let program = match &arguments.strongroom {
         Some(path) => StrongroomBinary::at(path)?,
         None => StrongroomBinary::build()?,
@@ -209,11 +224,18 @@ fn peers(arguments: &PeersArgs) -> Result<()> {
         std::fs::write(path, report::chart::render(&report.ratios))
             .with_context(|| format!("cannot write {}", path.display()))?;
     }
+    if wanted(BenchmarkGroup::Client) {
+        kubernetes::client::measure(&work, &mut report)?;
+    }
     if wanted(BenchmarkGroup::Distance) {
         distance::measure(&program, &work, arguments.tenfold, &mut report)?;
     }
     if wanted(BenchmarkGroup::Changes) {
         fleet::measure_changes(&program, &work, &mut report)?;
+    }
+    if wanted(BenchmarkGroup::History) {
+        let backups = arguments.backups;
+        fleet::history::measure(&program, baseline.as_ref(), &work, backups, &mut report)?;
     }
     if wanted(BenchmarkGroup::Search) {
         kubernetes::content_search::measure(&program, &work, &mut report)?;

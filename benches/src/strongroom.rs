@@ -77,7 +77,17 @@ impl StrongroomBinary {
 
     /// Returns a command with all `STRONGROOM_*` environment variables removed.
     pub(crate) fn command(&self) -> Command {
-        let mut command = Command::new(&self.0);
+        self.isolated(Command::new(&self.0))
+    }
+
+    /// Like [`Self::command`], but `wrapper` starts the binary, whose path follows `arguments`.
+    pub(crate) fn command_behind(&self, wrapper: &Path, arguments: &[&str]) -> Command {
+        let mut command = Command::new(wrapper);
+        command.args(arguments).arg(&self.0);
+        self.isolated(command)
+    }
+
+    fn isolated(&self, mut command: Command) -> Command {
         // Keep the undo journals of measured restores out of the user's home directory.
         command.env("XDG_STATE_HOME", self.0.with_file_name("bench-state"));
         for (name, _) in std::env::vars_os() {
@@ -89,13 +99,13 @@ impl StrongroomBinary {
     }
 }
 
-/// Three running coordinators.
+/// Three running coordinators, or a single one.
 pub(crate) struct BenchFleet {
     program: StrongroomBinary,
     directory: PathBuf,
     user_files: TlsFiles,
     pki: Pki,
-    ports: [Port; NODES],
+    ports: Vec<Port>,
     metrics_ports: [Port; NODES],
     servers: [Option<ServerProcess>; NODES],
     /// One proxy per coordinator for agents and users, or none if they connect directly.
@@ -116,6 +126,21 @@ impl BenchFleet {
         delay: Option<&RoundTripDelay>,
         settings: &str,
     ) -> Result<Self> {
+        Self::start_nodes(program, directory, NODES, delay, settings)
+    }
+
+    /// Like [`Self::start`], with one coordinator.
+    pub(crate) fn start_single(program: &StrongroomBinary, directory: &Path) -> Result<Self> {
+        Self::start_nodes(program, directory, 1, None, "")
+    }
+
+    fn start_nodes(
+        program: &StrongroomBinary,
+        directory: &Path,
+        nodes: usize,
+        delay: Option<&RoundTripDelay>,
+        settings: &str,
+    ) -> Result<Self> {
         let user_dir = directory.join("operator");
         std::fs::create_dir_all(&user_dir)
             .with_context(|| format!("cannot create {}", user_dir.display()))?;
@@ -127,7 +152,7 @@ impl BenchFleet {
             directory: directory.to_owned(),
             user_files: pki.issue("operator", admin),
             pki,
-            ports: std::array::from_fn(|_| Port::reserve()),
+            ports: (0..nodes).map(|_| Port::reserve()).collect(),
             metrics_ports: std::array::from_fn(|_| Port::reserve()),
             servers: std::array::from_fn(|_| None),
             proxies: Vec::new(),
@@ -139,7 +164,7 @@ impl BenchFleet {
         }
         fleet.write_coordinator_configs(settings)?;
         write_user_config(&user_dir, &fleet.client_addresses(), &fleet.user_files)?;
-        for at in 0..NODES {
+        for at in 0..nodes {
             fleet.start_node(at)?;
         }
         fleet.wait_healthy()?;
@@ -237,7 +262,7 @@ impl BenchFleet {
                     && number(node, "missing_bundles") == Some(0)
             };
             let led = number(&status, "leader_id").is_some();
-            Ok((led && nodes.len() == NODES && nodes.iter().all(is_whole)).then_some(()))
+            Ok((led && nodes.len() == self.ports.len() && nodes.iter().all(is_whole)).then_some(()))
         })
     }
 

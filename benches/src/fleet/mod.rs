@@ -6,6 +6,7 @@ mod access;
 mod agents;
 mod backups;
 mod changes;
+pub(crate) mod history;
 mod management;
 pub(crate) mod memory_growth;
 mod puts;

@@ -2,6 +2,7 @@
 //! etcd. They compare a backup with a plain list, and a restore with `kubectl` and plain applies.
 //! They also measure the agent's memory use and its activity while idle.
 
+pub(crate) mod client;
 pub(crate) mod content_search;
 pub(crate) mod continuous;
 pub(crate) mod deleted;

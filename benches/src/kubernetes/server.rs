@@ -47,7 +47,8 @@ impl BenchApiServer {
     }
 }
 
-async fn client(kubeconfig: &Path) -> Result<kube::Client> {
+/// Creates a client with kube's own transport.
+pub(super) async fn client(kubeconfig: &Path) -> Result<kube::Client> {
     let file = Kubeconfig::read_from(kubeconfig)?;
     let config = kube::Config::from_custom_kubeconfig(file, &KubeConfigOptions::default()).await?;
     Ok(kube::Client::try_from(config)?)

@@ -82,8 +82,7 @@ impl ServerProcess {
 
     /// Returns the user and system time since the start, with the kernel's 10 ms resolution.
     pub(crate) fn cpu(&self) -> Result<Duration> {
-        // Fields 14 and 15 of proc_pid_stat(5).
-        cpu_fields(&format!("/proc/{}/stat", self.child.id()), 14)
+        cpu(self.child.id())
     }
 
     /// Returns the peak resident set size in bytes.
@@ -156,6 +155,24 @@ pub(crate) fn pause(length: Duration) -> Result<()> {
 pub(crate) fn find(name: &str) -> Option<PathBuf> {
     let paths = std::env::var_os("PATH")?;
     std::env::split_paths(&paths).map(|directory| directory.join(name)).find(|path| path.is_file())
+}
+
+/// Returns the ID of the child process with this name, for servers that the test harness starts.
+pub(crate) fn child_named(name: &str) -> Result<u32> {
+    let (name_field, own) = (format!(" ({name}) "), std::process::id().to_string());
+    let child = std::fs::read_dir("/proc")?.find_map(|entry| {
+        let stat = std::fs::read_to_string(entry.ok()?.path().join("stat")).ok()?;
+        let (id, rest) = stat.split_once(&name_field)?;
+        // The name is followed by the state and the parent's ID.
+        id.parse::<u32>().ok().filter(|_| rest.split(' ').nth(1) == Some(own.as_str()))
+    });
+    child.with_context(|| format!("{name} is not running"))
+}
+
+/// Returns a process's user and system time, with the kernel's 10 ms resolution.
+pub(crate) fn cpu(id: u32) -> Result<Duration> {
+    // Fields 14 and 15 of proc_pid_stat(5).
+    cpu_fields(&format!("/proc/{id}/stat"), 14)
 }
 
 fn reaped_children_cpu() -> Result<Duration> {
