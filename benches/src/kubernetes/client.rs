@@ -67,8 +67,11 @@ pub(crate) fn measure(work: &Path, report: &mut BenchmarkReport) -> Result<()> {
         ensure!(count == OBJECTS, "found {count} objects, expected {OBJECTS}");
         anyhow::Ok(())
     };
-    let clients: &[Client<'_>] =
-        &[("kube", &|| load.require(OBJECTS)), ("list_json", &|| list(Lister::new))];
+    let clients: &[Client<'_>] = &[
+        ("kube", &|| load.require(OBJECTS)),
+        ("list_json", &|| list(Lister::new)),
+        ("list_protobuf", &|| list(Lister::of_contents)),
+    ];
     compare(clients, LISTS, "2,000 Secrets and 2,000 ConfigMaps of 4 KiB", report)?;
     drop(server);
     Ok(std::fs::remove_dir_all(&directory)?)
