@@ -100,6 +100,11 @@ pub trait TargetRestore {
             .map(|item| (String::from_utf8_lossy(item.path).into_owned(), item.path.to_vec()))
             .collect()
     }
+    /// Returns the planned paths of the items that the plan writes, and that grant access. A restore
+    /// of a whole server has none.
+    fn access_grants(&self) -> Vec<Vec<u8>> {
+        Vec::new()
+    }
     /// Returns whether the plan replaces the entire target, so that leaving out an item would make
     /// it another kind of restore.
     fn is_indivisible(&self) -> bool {

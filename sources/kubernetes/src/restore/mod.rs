@@ -302,6 +302,15 @@ impl TargetRestore for KubernetesRestore<'_> {
         objects.map(|object| (object.path.clone(), object.backup_path().into_bytes())).collect()
     }
 
+    fn access_grants(&self) -> Vec<Vec<u8>> {
+        let objects = &self.plan.objects;
+        let action_of = |name: &ObjectName| self.plan.index_of(name).map(|at| objects[at].action);
+        let grants = objects
+            .iter()
+            .filter(|it| rules::access::grants_access(&it.name, &it.bytes, action_of));
+        grants.map(|it| it.path.clone().into_bytes()).collect()
+    }
+
     fn extras(&self) -> Vec<ExtraItem> {
         let deleted = self.plan.deletions.iter().map(plan::PlannedDeletion::view);
         let mut extras: Vec<ExtraItem> = deleted.chain(self.kept_extras.iter().cloned()).collect();

@@ -53,6 +53,12 @@ pub(super) fn written_paths<'a>(
     lines.into_iter().filter(move |line| is_write(line.action)).map(|line| line.path.as_bytes())
 }
 
+/// Returns whether the line writes a user, a role or an API key.
+pub(super) fn grants_access(line: &ServerPlanEntry) -> bool {
+    let key = endpoint::key_of(&line.path).unwrap_or_default();
+    line.action.writes() && matches!(endpoint::split(&key).0, "user" | "user_role" | "apikey")
+}
+
 /// Returns the live values of the keys that `lines` overwrite or remove.
 pub(super) fn reviewed_state(
     lines: &[ServerPlanEntry],
@@ -113,4 +119,24 @@ pub(super) fn difference(
         }
     }
     Some(difference)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_written_users_roles_and_api_keys_grant_access() {
+        for (key, action, expected) in [
+            ("user/ann", RestoreAction::Create, true),
+            ("user_role/ops", RestoreAction::Overwrite, true),
+            ("apikey/ci", RestoreAction::Create, true),
+            ("user/ann", RestoreAction::Conflict, false),
+            ("user/ann", RestoreAction::Unchanged, false),
+            ("group/user", RestoreAction::Create, false),
+        ] {
+            let line = ServerPlanEntry::new(&endpoint::path_of(key), "key", action, "");
+            assert_eq!(grants_access(&line), expected, "{key} {action:?}");
+        }
+    }
 }

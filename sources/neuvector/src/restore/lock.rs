@@ -159,6 +159,10 @@ impl TargetRestore for ExclusiveRestore<'_> {
         self.inner.planned()
     }
 
+    fn access_grants(&self) -> Vec<Vec<u8>> {
+        self.inner.access_grants()
+    }
+
     fn differences(&self) -> RestoreStep<'_, Vec<ItemDifference>> {
         self.inner.differences()
     }

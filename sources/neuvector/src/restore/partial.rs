@@ -488,6 +488,11 @@ impl TargetRestore for PartialNeuVectorRestore<'_> {
         Box::new(self.lines.iter().chain(&self.others).map(ServerPlanEntry::planned))
     }
 
+    fn access_grants(&self) -> Vec<Vec<u8>> {
+        let grants = self.lines.iter().filter(|line| lines::grants_access(line));
+        grants.map(|line| line.path.clone().into_bytes()).collect()
+    }
+
     fn differences(&self) -> RestoreStep<'_, Vec<ItemDifference>> {
         let mut opener = self.input.opener.borrow_mut();
         let all = self.lines.iter().chain(&self.others);

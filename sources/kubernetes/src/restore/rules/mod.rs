@@ -1,5 +1,6 @@
 //! Rules for selecting, ordering, rewriting and comparing restored objects. They perform no I/O.
 
+pub(crate) mod access;
 pub(crate) mod applied_configuration;
 pub(crate) mod assigned_fields;
 pub(crate) mod decide;

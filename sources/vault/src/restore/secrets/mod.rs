@@ -277,6 +277,12 @@ impl TargetRestore for VaultSecretsRestore<'_> {
         Box::new(self.all_lines().map(ServerPlanEntry::planned))
     }
 
+    fn access_grants(&self) -> Vec<Vec<u8>> {
+        // Every configuration item is a policy, role, entity or group.
+        let written = self.config_items.iter().filter(|one| one.line.action.writes());
+        written.map(|one| one.line.path.clone().into_bytes()).collect()
+    }
+
     fn differences(&self) -> RestoreStep<'_, Vec<ItemDifference>> {
         Box::pin(
             async move { Ok(self.all_lines().filter_map(ServerPlanEntry::difference).collect()) },
