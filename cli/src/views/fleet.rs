@@ -16,6 +16,8 @@ use crate::output::{TextTable, count, is_wide};
 
 /// Maximum number of cluster rows shown by default, so that the preceding output stays on screen.
 const CLUSTERS_SHOWN_MAX: usize = 20;
+/// A source that was read up to this long before the newest backup counts as equally old.
+const SOURCE_LAG_MILLIS: u64 = 60_000;
 
 /// Renders findings as a table, most severe last. Each row has the values that `finding clear`
 /// needs.
@@ -87,6 +89,21 @@ fn rpo_cell(status: &ClusterStatusView, now: LogTime) -> String {
         }
         Some(rpo) => format!("{rpo} unknown"),
         None => "-".to_owned(),
+    }
+}
+
+/// Formats the age of the newest backup, and that of the oldest source if it is older.
+fn age_cell(status: &ClusterStatusView, committed: LogTime, now: LogTime) -> String {
+    let age = datetime::age(committed, now);
+    let Some(oldest) = &status.oldest_source else { return age };
+    let read = LogTime::from_millis(oldest.last_complete_ms);
+    let source_age = match oldest.last_complete {
+        Some(_) => datetime::age(read, now),
+        None => "never".to_owned(),
+    };
+    match committed.millis_since(read) > SOURCE_LAG_MILLIS && source_age != age {
+        true => format!("{age} ({}: {source_age})", oldest.source),
+        false => age,
     }
 }
 
@@ -346,7 +363,7 @@ impl StatusText for StatusView {
                     [
                         backup.point.clone(),
                         datetime::local(committed, zone),
-                        datetime::age(committed, now),
+                        age_cell(status, committed, now),
                         backup.condition().to_owned(),
                     ]
                 }
@@ -407,6 +424,31 @@ mod tests {
         let line = text.lines().find(|line| line.starts_with("harbour")).unwrap();
         assert!(line.contains("harbour@7") && line.contains(" 2h "), "{text}");
         assert!(text.contains("leader       none"), "{text}");
+    }
+
+    #[test]
+    fn the_age_names_a_source_that_is_older_than_the_backup() {
+        const COMMITTED_MS: u64 = 100_000_000;
+        for (vault_ms, expected) in [
+            (COMMITTED_MS, "12s"),
+            (COMMITTED_MS - 5_000, "12s"),
+            (COMMITTED_MS - 11 * 3_600_000, "12s (vault: 11h)"),
+            (0, "12s (vault: never)"),
+        ] {
+            let sources = [("kubernetes", COMMITTED_MS), ("vault", vault_ms)];
+            let sources = sources.map(|(source, last_complete_ms)| v1::SourceFreshness {
+                source: source.to_owned(),
+                last_complete_ms,
+                ..Default::default()
+            });
+            let protection =
+                Some(v1::ClusterProtection { sources: sources.into(), ..Default::default() });
+            let cluster = Some(v1::Cluster { protection, ..Default::default() });
+            let clusters = vec![v1::ClusterStatus { cluster, ..Default::default() }];
+            let view = StatusView::from(&v1::GetStatusResponse { clusters, ..Default::default() });
+            let [committed, now] = [COMMITTED_MS, COMMITTED_MS + 12_000].map(LogTime::from_millis);
+            assert_eq!(age_cell(&view.clusters[0], committed, now), expected);
+        }
     }
 
     #[test]

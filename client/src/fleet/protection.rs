@@ -64,6 +64,9 @@ pub struct SourceFreshnessView {
     pub source: String,
     /// RFC 3339, or `None` if the source has no complete backup.
     pub last_complete: Option<String>,
+    /// `last_complete` in milliseconds since the Unix epoch, or 0.
+    #[serde(skip)]
+    pub last_complete_ms: u64,
     /// The time since `last_complete` or, without one, since the source was added.
     pub age_ms: u64,
     pub rpo_missed: bool,
@@ -144,6 +147,7 @@ impl ProtectionView {
         let sources = sources.map(|source| SourceFreshnessView {
             source: source.source.clone(),
             last_complete: non_zero(source.last_complete_ms).map(format_millis),
+            last_complete_ms: source.last_complete_ms,
             age_ms: source.age_ms,
             rpo_missed: source.rpo_missed,
         });

@@ -20,6 +20,7 @@ use crate::datetime::{self, format_millis};
 use crate::fleet::checklist;
 use crate::fleet::clusters::ClusterView;
 use crate::fleet::findings::FindingView;
+use crate::fleet::protection::SourceFreshnessView;
 use crate::fleet::verdict::Verdict;
 use crate::selector::Selector;
 use crate::{Client, Error, Result};
@@ -108,6 +109,8 @@ pub struct ClusterStatusView {
     pub newest: Option<BackupView>,
     /// The latest complete backup.
     pub newest_proved: Option<BackupView>,
+    /// The source whose last complete reading is the oldest.
+    pub oldest_source: Option<SourceFreshnessView>,
     /// Number of retained backups.
     pub points: u64,
     /// Encrypted size of one replica of the backups.
@@ -240,8 +243,12 @@ fn node_view(node: &v1::NodeStatus, end: u64) -> NodeView {
 }
 
 fn cluster_status(status: &v1::ClusterStatus) -> ClusterStatusView {
+    let cluster = ClusterView::from(&status.cluster.clone().unwrap_or_default());
+    let sources = cluster.protection.iter().flat_map(|it| &it.sources);
+    let oldest_source = sources.min_by_key(|it| it.last_complete_ms).cloned();
     ClusterStatusView {
-        cluster: ClusterView::from(&status.cluster.clone().unwrap_or_default()),
+        cluster,
+        oldest_source,
         verdict: status.verdict.clone().unwrap_or_default().into(),
         newest: status.newest.as_ref().map(BackupView::from),
         newest_proved: status.newest_proved.as_ref().map(BackupView::from),
