@@ -63,6 +63,8 @@ impl LossIncident {
         self.scope.add(&lost.place);
         self.scope.has_overwrites |= lost.is_overwritten() && !lost.is_rewritten;
         self.end = end;
+        self.since_ms = self.since_ms.min(lost.earliest_ms);
+        self.until_ms = self.until_ms.max(lost.at_ms);
         // Other losses must not keep the window open in a busy namespace.
         if lost.rule.is_some() || !self.has_evidence() && lost.is_routine == self.is_routine {
             self.last_ms = self.last_ms.max(lost.at_ms);

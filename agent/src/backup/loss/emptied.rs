@@ -192,7 +192,16 @@ impl EmptiedParts {
         let names: Vec<String> = names.map(|path| SourcePart::Top(path.clone()).shown()).collect();
         let (source, had) = (step.source, full.size);
         tracing::warn!(source, part = part.shown(), ?names, had, left, "source lacks content");
+        // A file that was truncated counts as gone, but it was not deleted.
+        let is_blank = |it: &bundle::Item| it.kind == bundle::ItemKind::File && it.size == 0;
+        let since_ms = match part {
+            SourcePart::Dropped | SourcePart::Cluster => 0,
+            _ if super::diff::of_source(step.current, source).iter().any(is_blank) => 0,
+            _ if full.backup == step.from => step.earliest_ms(),
+            _ => full.at_ms,
+        };
         let mut new = LossIncident {
+            since_ms,
             part: Some(part.clone()),
             backups: [full.backup].into(),
             total: full.size,
@@ -216,6 +225,7 @@ impl EmptiedParts {
             // If the source was emptied in steps, keep the earlier backup.
             if (is_same || open.part == Some(SourcePart::Whole)) && open.total > new.total {
                 (new.backups, new.total) = (open.backups.clone(), open.total);
+                new.since_ms = new.since_ms.min(open.since_ms);
                 if is_same {
                     (new.id, new.is_raised) = (open.id, open.is_raised);
                 }

@@ -24,6 +24,8 @@ const NAMED_MAX: usize = 8;
 const NAMESPACES_MAX: usize = 3;
 /// Maximum number of kinds that a message names.
 const KINDS_MAX: usize = 6;
+/// `restore --deleted` treats deletions that are further apart as separate groups.
+const GROUP_GAP_MILLIS: u64 = 600_000;
 
 /// A loss, from its detection until its finding is cleared.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,6 +53,10 @@ pub(super) struct LossIncident {
     pub(super) backups: BTreeSet<u64>,
     /// The first backup that shows all of a mass loss. An emptied part has none.
     pub(super) end: u64,
+    /// The period with the commits of the backups that show the loss. `since_ms` is 0 if no known
+    /// period selects it, and `until_ms` applies only with an `end`.
+    pub(super) since_ms: u64,
+    pub(super) until_ms: u64,
     pub(super) scope: LossScope,
     /// Whether the items were short-lived, or in a temporary namespace.
     pub(super) is_routine: bool,
@@ -96,6 +102,8 @@ impl LossIncident {
             opened_in: step.to,
             at_ms: step.at_ms,
             last_ms: step.at_ms,
+            since_ms: step.earliest_ms(),
+            until_ms: step.at_ms,
             is_late: step.is_late(),
             scope,
             ..Self::default()
@@ -205,8 +213,7 @@ impl LossIncident {
     /// Returns the sentence with which a notification starts.
     fn summary(&self, context: &FindingContext<'_>) -> String {
         let Self { deleted, overwritten, total, .. } = *self;
-        let time = i64::try_from(self.at_ms).ok().map(jiff::Timestamp::from_millisecond);
-        let time = time.and_then(Result::ok).unwrap_or_default().strftime("%H:%M UTC");
+        let time = format_time(self.at_ms, "%H:%M UTC");
         let time = match (self.is_slow, self.is_late) {
             (true, _) => format!("over time, by {time}"),
             (_, true) => format!("before {time}"),
@@ -304,6 +311,22 @@ impl LossIncident {
         }
     }
 
+    /// Returns the flags of `restore` that select the lost items.
+    pub(super) fn selection(&self) -> String {
+        let has_overwrites = self.is_overwrite || self.overwritten > 0 || self.scope.has_overwrites;
+        if has_overwrites || self.since_ms == 0 {
+            return format!("--loss {}", self.id);
+        }
+        let [since, until] =
+            [self.since_ms, self.until_ms].map(|ms| format_time(ms, "%Y-%m-%dT%H:%M:%S.%3fZ"));
+        if self.end == 0 {
+            return format!("--deleted --since {since}");
+        }
+        let is_long = self.until_ms.saturating_sub(self.since_ms) > GROUP_GAP_MILLIS;
+        let groups = if is_long { " --all-groups" } else { "" };
+        format!("--deleted --since {since} --until {until}{groups}")
+    }
+
     /// Returns the arguments of the `restore` command that undoes the loss.
     fn restore_arguments(&self, context: &FindingContext<'_>, last_good: u64) -> String {
         let FindingContext { cluster, source, .. } = context;
@@ -328,8 +351,13 @@ impl LossIncident {
             }
             _ => format!("--to restored-{cluster}-loss-{}", self.id),
         };
-        format!("{cluster} --loss {} {target}", self.id)
+        format!("{cluster} {} {target}", self.selection())
     }
+}
+
+fn format_time(ms: u64, format: &str) -> String {
+    let time = i64::try_from(ms).ok().map(jiff::Timestamp::from_millisecond);
+    time.and_then(Result::ok).unwrap_or_default().strftime(format).to_string()
 }
 
 pub(super) fn id_of(finding: &v1::Finding) -> u64 {
@@ -410,7 +438,9 @@ pub(super) fn finding(context: &FindingContext<'_>, all: &[&LossIncident]) -> Op
         finding.set_severity(v1::Severity::Info);
     }
     let Some(last_good) = last_good else { return Some(finding) };
-    let arguments = first.restore_arguments(context, last_good);
+    // Directories that were emptied together can have begun to lose files at different times.
+    let earliest = all.iter().min_by_key(|it| it.since_ms).filter(|_| first.id != 0);
+    let arguments = earliest.unwrap_or(first).restore_arguments(context, last_good);
     let has_volumes =
         first.scope.areas.values().any(|kinds| kinds.contains("core/PersistentVolumeClaim"));
     finding.remedy = match (first.is_undone, first.is_routine) {

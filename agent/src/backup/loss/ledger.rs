@@ -174,7 +174,7 @@ impl SourceLedger {
             it.end == step.to && !(it.is_overwrite || it.is_in_bytes || it.is_routine)
         };
         let deletion = self.incidents.iter().rfind(is_covering).and_then(|it| {
-            Some(PartSize { backup: *it.backups.first()?, size: it.total, at_ms: it.at_ms })
+            Some(PartSize { backup: *it.backups.first()?, size: it.total, at_ms: it.since_ms })
         });
         self.emptied.record(step, deletion, &routine);
     }
@@ -523,6 +523,7 @@ impl SourceLedger {
                 since: history.since,
                 last_good: step.from,
                 at_ms: step.at_ms,
+                earliest_ms: step.earliest_ms(),
                 is_settled: false,
                 bytes: if has_lost_bytes { item.size } else { 0 },
                 series: (is_deleted && rule.is_none()).then(|| series_of(step, item)),

@@ -205,6 +205,29 @@ fn slow_loss_holds_only_the_complete_backup() {
 }
 
 #[test]
+fn deletions_are_selected_by_their_period_and_overwrites_by_id() {
+    let selection = |source: &mut LedgerHarness| {
+        source.backup();
+        source.ledger.incidents[0].selection()
+    };
+    let (second, third) = ("1970-01-03T00:00:00.000Z", "1970-01-04T00:00:00.000Z");
+    let mut sudden = LedgerHarness::files();
+    let period = format!("--deleted --since {second} --until {second}");
+    assert_eq!(selection(sudden.delete(&files(0..20))), period);
+    let emptied = sudden.ledger.emptied.incidents[0].selection();
+    assert_eq!(emptied, format!("--deleted --since {second}"));
+    // The ledger of an earlier release has no period.
+    sudden.ledger.incidents[0].since_ms = 0;
+    assert_eq!(sudden.ledger.incidents[0].selection(), "--loss 0");
+
+    let mut slow = LedgerHarness::files();
+    slow.delete(&files(0..4)).backup();
+    let period = format!("--deleted --since {second} --until {third} --all-groups");
+    assert_eq!(selection(slow.delete(&files(4..8))), period);
+    assert_eq!(selection(LedgerHarness::files().write(&files(0..20), "noise")), "--loss 0");
+}
+
+#[test]
 fn sudden_loss_is_not_hidden_by_new_items() {
     let all = files(0..20);
     let locked = numbered("file-%.txt.locked", 0..20);

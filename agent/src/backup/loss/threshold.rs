@@ -32,6 +32,9 @@ pub(super) struct LostItem {
     pub(super) since: u64,
     pub(super) last_good: u64,
     pub(super) at_ms: u64,
+    /// No backup before this time shows the loss. 0 if that is unknown.
+    #[serde(default)]
+    pub(super) earliest_ms: u64,
     /// Whether a finding covers it or a user accepted it, so that it no longer counts.
     pub(super) is_settled: bool,
     /// The size of a file that was deleted, corrupted or truncated.

@@ -86,6 +86,14 @@ pub(super) struct BackupTransition<'a> {
     pub(super) is_reinstalled: bool,
 }
 
+impl BackupTransition<'_> {
+    /// Returns the earliest commit time that the first backup with one of the changes can have, or 0
+    /// if that is unknown.
+    pub(super) fn earliest_ms(&self) -> u64 {
+        if self.appeared_ms == 0 { 0 } else { self.at_ms.min(self.appeared_ms + 1) }
+    }
+}
+
 /// One source's share of a [`BackupTransition`].
 pub(super) struct SourceTransition<'a> {
     backups: &'a BackupTransition<'a>,

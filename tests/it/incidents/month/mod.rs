@@ -42,6 +42,7 @@ enum Accident {
 
 /// A loss that has been notified, and not yet restored.
 struct OpenLoss {
+    id: String,
     namespace: &'static str,
     lost: Objects,
     command: String,
@@ -276,8 +277,10 @@ impl Month {
         let has_overwrite = self.losses.iter().any(|it| it.command.ends_with("overwrite"));
         assert_eq!(is_protected, accident != Accident::Overwrite && !has_overwrite, "{status}");
         assert_eq!(status["clusters_with_loss"], json!([CLUSTER_NAME]));
-        let command = recommended(event["details"]["remedy"].as_str().unwrap(), "restore");
-        self.losses.push(OpenLoss { namespace, lost, command, last_good, due_day, is_wanted });
+        let remedy = event["details"]["remedy"].as_str().unwrap();
+        let id = recommended(remedy, "finding clear").rsplit(' ').next().unwrap().to_owned();
+        let command = recommended(remedy, "restore");
+        self.losses.push(OpenLoss { id, namespace, lost, command, last_good, due_day, is_wanted });
     }
 
     async fn accident(&mut self, accident: Accident, due_day: u64) {
@@ -302,14 +305,24 @@ impl Month {
             (later[0] - loss.last_good > later.len() as u64).then_some(())
         })
         .await;
-        let words: Vec<&str> = loss.command.split(' ').skip(1).collect();
-        let to = tempfile::tempdir().unwrap();
-        let target = to.path().join("objects");
-        let directory = ["--to", text(&target), "--kek", text(&kek)];
-        cli.json(&[&words[..4], &directory].concat()).await;
-        let mut restored = Objects::new();
-        read_objects(&target, &target, &mut restored);
-        assert_eq!(restored, loss.lost, "{}", loss.command);
+        let restore = async |words: &[&str]| {
+            let to = tempfile::tempdir().unwrap();
+            let target = to.path().join("objects");
+            let directory = ["--to", text(&target), "--kek", text(&kek)];
+            cli.json(&[words, &directory[..]].concat()).await;
+            let mut restored = Objects::new();
+            read_objects(&target, &target, &mut restored);
+            restored
+        };
+        let restored = restore(&["restore", CLUSTER_NAME, "--loss", loss.id.as_str()]).await;
+        assert_eq!(restored, loss.lost, "loss {}", loss.id);
+        // A period also has the other deletions of the pruned backups, and omits what is back.
+        let words = loss.command.split(' ').skip(1).take_while(|it| *it != "--to-kubernetes");
+        let advised = restore(&Vec::from_iter(words)).await;
+        for (path, value) in &loss.lost {
+            let found = advised.get(path).or(self.objects.get(path));
+            assert_eq!(found, Some(value), "{path}: {}", loss.command);
+        }
         if loss.is_wanted {
             restored.iter().for_each(|(path, value)| self.cluster.put(path, value));
             self.objects.extend(restored);

@@ -222,10 +222,13 @@ impl RandomHistory {
             );
         }
         if finding["severity"] == "warning" {
-            assert!(
-                recommended(finding["remedy"].as_str().unwrap(), "restore")
-                    .contains(&format!("--loss {id} "))
-            );
+            let command = recommended(finding["remedy"].as_str().unwrap(), "restore");
+            let flags = if is_overwrite {
+                format!("--loss {id} ")
+            } else {
+                "--deleted --since ".to_owned()
+            };
+            assert!(command.contains(&flags), "{finding}");
         }
         *self.counts.entry("losses").or_default() += 1;
         restored
