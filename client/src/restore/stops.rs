@@ -1,6 +1,7 @@
 //! The choices that a user must make before a restore writes anything: after a loss, and before it gives
 //! access back. The third, at a gap between two readings, is in `ages`.
 
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use backup::OpenedBackup;
@@ -125,7 +126,7 @@ pub(super) async fn after_loss(
     let problem = Vec::from_iter(damages.iter().map(|it| &*it.problem)).join("; ");
     let mut choices = Vec::from_iter(damages.into_iter().flat_map(|it| it.choices));
     choices.push(context.backup_choice(ChoiceReason::Loss, opened.info(), "the newest, without those items"));
-    let mut seen = std::collections::HashSet::new();
+    let mut seen = HashSet::new();
     choices.retain(|it| seen.insert(it.command.clone()));
     (held, Some(Stop { problem, choices }))
 }
@@ -222,12 +223,20 @@ async fn find_damages(context: &RestoreContext<'_>, opened: &OpenedBackup, may_b
 /// Returns the stop for a selection by time that would write items which grant access, and does not name them.
 pub(super) fn access(context: &RestoreContext<'_>, opened: &OpenedBackup, plan: &RestorePlan<'_>) -> Option<Stop> {
     let request = &context.request;
-    let grants = plan.parts().flat_map(|part| part.access_grants().into_iter().map(|path| (part.target(), path)));
-    let grants = Vec::from_iter(grants.filter(|it| !request.names(&it.1)));
+    // Each has its target, its name there, and its path in the backup.
+    let grants = plan.parts().flat_map(|part| {
+        let paths = HashMap::<_, _>::from_iter(part.excludable());
+        part.access_grants().into_iter().map(move |path| {
+            let name = String::from_utf8_lossy(&path).into_owned();
+            let path = paths.get(&name).cloned().unwrap_or(path);
+            (part.target(), name, path)
+        })
+    });
+    let grants = Vec::from_iter(grants.filter(|it| !request.names(&it.2)));
     if grants.is_empty() || request.allows_access || request.is_other_cluster {
         return None;
     }
-    let names = Vec::from_iter(grants.iter().map(|(target, path)| item_title(target, &String::from_utf8_lossy(path))));
+    let names = Vec::from_iter(grants.iter().map(|(target, name, _)| item_title(target, name)));
     let problem = plain(&format!("the plan gives access back, which may have been revoked on purpose: {}", first_names(&names)));
     if request.when == When::Location && !matches!(opened.store().offered_as(), RecencyClaim::At(_)) {
         context.session.observer().warn(&problem);
@@ -238,7 +247,7 @@ pub(super) fn access(context: &RestoreContext<'_>, opened: &OpenedBackup, plan: 
         Some(window) => DeletionWindow::remove_from(line).with_first(window.to_args(&info.cluster_name)),
         None => line.with_first(vec![info.cluster_name.clone()]),
     };
-    let rest = grants.iter().fold(line.clone(), |line, it| line.with(&["--exclude", &format!("/{}", escaped(&it.1))]));
+    let rest = grants.iter().fold(line.clone(), |line, it| line.with(&["--exclude", &format!("/{}", escaped(&it.2))]));
     let writes = plan.parts().flat_map(|part| part.planned());
     let writes = writes.filter(|it| !it.is_companion && matches!(it.action, RestoreAction::Create | RestoreAction::Overwrite));
     let rest = (writes.count() > grants.len()).then(|| Choice::new(ChoiceReason::GrantsAccess, info, "everything else", rest));

@@ -115,6 +115,7 @@ pub(super) async fn show(arguments: &ShowArgs, context: &Context) -> Result<()> 
     }
     context.screen.show(&view, |view| {
         let mut text = crate::views::describe_backup(&view.point, context.now.time_zone());
+        text.extend(view.readings.iter().map(|it| it.summary(&context.session) + "\n"));
         if let Some(items) = &view.contents {
             text.push('\n');
             text.push_str(&item_rows(items));

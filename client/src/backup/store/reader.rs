@@ -59,7 +59,7 @@ pub fn gaps_note(gaps: usize) -> String {
 }
 
 impl Client {
-    /// Returns a cluster's backups without their bundles, newest first. With `since`, stops after the first older one.
+    /// Returns a cluster's backups, newest first. With `since`, stops after the first older one.
     pub(crate) async fn backup_infos(
         &self,
         cluster: &str,
@@ -72,8 +72,7 @@ impl Client {
             let page =
                 rpc!(self, "listing backups", CatalogClient::list_points, request.clone()).await?;
             for backup in page.points {
-                // A long history would repeat the same bundles thousands of times.
-let info = BackupInfo { bundles: Vec::new(), ..BackupInfo::from_wire(self.fleet(), backup)? };
+                let info = BackupInfo::from_wire(self.fleet(), backup)?;
                 let is_older = since.is_some_and(|since| info.committed_ms < since);
                 backups.push(info);
                 if is_older {

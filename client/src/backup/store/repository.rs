@@ -136,7 +136,7 @@ impl Repository {
         let is_older =
             |backup: &v1::Point| since.is_some_and(|it| backup.committed_ms < it.as_millis());
         let count = backups.iter().position(is_older).map_or(usize::MAX, |at| at + 1);
-        let info = |backup: v1::Point| Ok(BackupInfo { bundles: Vec::new(), ..BackupInfo::from_wire(bucket.fleet(), backup)? });
+        let info = |backup: v1::Point| Ok(BackupInfo::from_wire(bucket.fleet(), backup)?);
         backups.into_iter().take(count).map(info).collect()
     }
 
