@@ -24,6 +24,8 @@ use crate::store::{BackupInfo, RangeRead, coalesce, read_all, read_unlisted};
 
 /// Number of concurrent reads by default, and whenever the data is large.
 const READS_AT_ONCE: usize = 8;
+/// Number of threads that decrypt. Each keeps a heap of several MiB.
+const DECRYPTIONS_AT_ONCE: usize = 4;
 /// Maximum total size of the ranges in flight, if there are more than [`READS_AT_ONCE`].
 const RANGE_BYTES_AT_ONCE: u64 = 32 << 20;
 
@@ -54,6 +56,7 @@ pub struct HistoryReader<'a> {
     keys: Mutex<Vec<(BundleId, HistoryKeys)>>,
     /// Limits the concurrent reads of key bundles, whose size is not known in advance.
     key_reads: Semaphore,
+decryptions: Semaphore,
     reads_max: usize,
     /// Whether a walk reads all of its backups.
     pub(super) is_exhaustive: bool,
@@ -69,6 +72,7 @@ impl<'a> HistoryReader<'a> {
             others: None,
             keys: Mutex::new(vec![(through.info().key_bundle, keys)]),
             key_reads: Semaphore::new(READS_AT_ONCE),
+decryptions: Semaphore::new(DECRYPTIONS_AT_ONCE),
             reads_max: READS_AT_ONCE,
             is_exhaustive: false,
         }
@@ -152,7 +156,8 @@ impl<'a> HistoryReader<'a> {
             let expect =
                 BundleExpectation::of(info.fleet, info.cluster).signed_by(keys.signer).with_id(id);
             let work = move || open_manifest_view(&bytes, &keys, &expect, wanted);
-            self.through.env().blocking("inspect a manifest", work).await
+            let _permit = self.decryptions.acquire().await;
+self.through.env().blocking("inspect a manifest", work).await
         };
         for (_, keys) in self.with_loaded_keys(|all| all.clone()).into_iter().rev() {
             match open(keys).await? {
@@ -275,7 +280,8 @@ impl<'a> HistoryReader<'a> {
     ) -> Result<Vec<ItemPlaintext>, BackupReadError> {
         let bytes =
             read_all(&**self.through.store(), range.bundle, range.offset, range.length).await?;
-        self.through.decrypt_range(range, bytes, Arc::clone).await
+        let _permit = self.decryptions.acquire().await;
+self.through.decrypt_range(range, bytes, Arc::clone).await
     }
 }
 
