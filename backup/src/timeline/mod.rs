@@ -26,6 +26,8 @@ use crate::history::{BackupItems, HistoryItemFilter, ItemChangeKind, ItemPair, L
 use crate::source::SourceKind;
 use crate::store::BackupInfo;
 
+type PathPrefixes = Vec<Vec<u8>>;
+
 /// What the timeline needs to know about the kinds of sources, which a manifest does not name.
 pub struct ItemRules {
     /// The kind of source that an API object comes from.
@@ -37,7 +39,7 @@ pub struct ItemRules {
     /// The other items that are needed to render these changes, sorted.
     pub context_items: fn(&[ItemPair], &LayeredItems) -> Vec<Item>,
     /// The paths of the objects that an incomplete source could not list, according to its metadata.
-    pub unlisted: fn(&[u8], Vec<&[u8]>) -> Vec<Vec<u8>>,
+    pub unlisted: fn(&[u8], Vec<&[u8]>) -> PathPrefixes,
 }
 
 /// Returns whether an item describes something inside a snapshot.
