@@ -7,11 +7,12 @@ use backup::history::{HistoryReader, ItemChangeKind, UnreadBackups};
 use backup::items::content_query::{ContentQuery, FieldMatch};
 use backup::items::document::{DocumentBody, SecretDisplay};
 use backup::opened::BackupReadError;
+use backup::timeline::{ItemVersionRun, Timeline};
 use bundle::{BlobId, Item, ItemKey, ItemKind, Piece};
 use source_http::is_snapshot;
 
 use crate::documents::{matching_fields, read_versions};
-use crate::history::{ItemVersionRun, TEXT_BYTES_MAX, Timeline};
+use crate::history::TEXT_BYTES_MAX;
 
 /// Maximum content that is held in memory for one cluster.
 const BATCH_BYTES: u64 = 8 << 20;

@@ -26,6 +26,16 @@ pub fn namespace_name(item: &Item) -> Option<&str> {
     path.strip_prefix(NAMESPACE_KIND)?.strip_prefix('/')
 }
 
+impl Timeline {
+/// Returns whether an item is this Namespace, or an object in it.
+    pub fn is_in_namespace(&self, item: &Item, namespace: &Item) -> bool {
+        let kind = (self.rules.kind_of_object)(item);
+        item.key.source == namespace.key.source
+            && kind.is_some_and(|it| (it.loss.place)(&item.key.path).namespace() == namespace_name(namespace))
+    }
+
+    }
+
 /// The deletion of a namespace with its contents, or other deletions in one source that followed each
 /// other closely.
 #[derive(Debug, Clone)]
@@ -103,7 +113,7 @@ impl<'t> ItemHistories<'t> {
         for (namespace, until) in Vec::from_iter(namespaces.map(|it| (it.item, time(it)))) {
             let since = until.minus_millis(PAUSE_MILLIS);
             let is_inside = |it: &mut LostVersion<'_>| {
-                (since..=until).contains(&time(it)) && self.is_in_namespace(it.item, namespace)
+                (since..=until).contains(&time(it)) && self.timeline.is_in_namespace(it.item, namespace)
             };
             let versions = Vec::from_iter(rest.extract_if(.., is_inside));
             events.push(Event { versions, namespace: Some(namespace), since, until });
@@ -119,13 +129,6 @@ impl<'t> ItemHistories<'t> {
         }));
         events.sort_by_key(|it| Reverse((it.until, it.namespace.is_some())));
         events
-    }
-
-    /// Returns whether an item is this Namespace, or an object in it.
-    pub fn is_in_namespace(&self, item: &Item, namespace: &Item) -> bool {
-        let kind = (self.timeline.rules.kind_of_object)(item);
-        item.key.source == namespace.key.source
-            && kind.is_some_and(|it| (it.loss.place)(&item.key.path).namespace() == namespace_name(namespace))
     }
 
     /// Finds the latest event that removed a namespace, or half of one of the `parts` of a selection. Returns

@@ -226,9 +226,14 @@ impl<'t> ItemHistories<'t> {
     /// Returns every deletion of the `wanted` items and every change of their content.
     /// Each item's are oldest first.
     pub fn lost_versions(&self, wanted: &dyn Fn(&Item) -> bool) -> Vec<LostVersion<'t>> {
+        let runs = self.runs.values().filter(|runs| wanted(runs[0].item));
+        runs.flat_map(|runs| self.lost_versions_of(runs)).collect()
+    }
+
+    /// Returns the deletions and changes of one item, oldest first.
+    pub fn lost_versions_of(&self, listed: &ItemRuns<'t>) -> Vec<LostVersion<'t>> {
         let (timeline, mut all) = (self.timeline, Vec::new());
-let is_live = |run: &ItemVersionRun<'_>| timeline.is_live(run);
-for listed in self.runs.values().filter(|runs| wanted(runs[0].item)) {
+        let is_live = |run: &ItemVersionRun<'_>| timeline.is_live(run);
             let runs = self.live_runs(listed);
             let lifetimes = self.lifetimes(&runs);
             // The versions of the item since it last appeared, newest first.
@@ -264,7 +269,7 @@ for listed in self.runs.values().filter(|runs| wanted(runs[0].item)) {
                     precedes_spoiling: false,
                 }
             };
-            let first = all.len();
+            
             for lifetime in &lifetimes {
                 let Some((shown, run)) = lifetime.deleted.zip(run_at(&runs, lifetime.last)) else {
                     continue;
@@ -279,9 +284,8 @@ for listed in self.runs.values().filter(|runs| wanted(runs[0].item)) {
                     all.push(LostVersion { successor: Some(new.item), ..lost(old, new.first) });
                 }
             }
-            all[first..].sort_by_key(|it| std::cmp::Reverse(it.shown));
-        }
-        all
+            all.sort_by_key(|it| std::cmp::Reverse(it.shown));
+all
     }
 }
 

@@ -43,7 +43,7 @@ pub struct ItemRules {
 }
 
 /// Returns whether an item describes something inside a snapshot.
-fn is_snapshot_entry(item: &Item) -> bool {
+pub fn is_snapshot_entry(item: &Item) -> bool {
     item.kind == ItemKind::Record && !item.key.path.is_empty()
 }
 

@@ -11,7 +11,7 @@ use client::backup::{
     BurstView, ChangeView, ChangesRequest, ChangesView, ClusterChangesView, ErrorView, GroupView,
     NameFilter, NamespaceDeletionView, UnreadView,
 };
-use client::datetime::{BEFORE_DELETION, TimeArgumentUsage};
+use client::datetime::{TimeArgumentUsage};
 use client::shell::restore_command;
 use client::{Error, Result};
 
@@ -164,11 +164,7 @@ fn describe(view: &ChangesView, lines: &DiffOutputArgs, flags: &[String]) -> Str
 
 fn describe_deletion(deletion: &NamespaceDeletionView, flags: &[String]) -> String {
     let NamespaceDeletionView { cluster, name, at_local, objects, .. } = deletion;
-    let backup = match &deletion.last_point {
-        Some(backup) => vec![backup.clone()],
-        None => vec![cluster.clone(), "--at".to_owned(), BEFORE_DELETION.to_owned()],
-    };
-    let command = restore_command(&[&backup[..], &deletion.restore_args].concat(), flags);
+    let command = restore_command(&deletion.restore_args, flags);
     let (objects, command) = (count(*objects as u64, "object"), plain(&command));
     let title =
         plain(&format!("{at_local}  {cluster}  namespace {name} was deleted with {objects}"));

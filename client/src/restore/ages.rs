@@ -78,6 +78,14 @@ fn when_read(source: &str, reading: Reading, session: &Session) -> String {
     format!("{} last read {bound}{}", plain(source), datetime::local(reading.time, session.time_zone()))
 }
 
+/// Says until when the changes of a source are known, if that is well before the backup.
+pub(crate) fn lag_note(backup: &BackupMetadata, source: &str, zone: &jiff::tz::TimeZone) -> Option<String> {
+    let time = backup.reading(source).time;
+    (backup.info.committed_ms.millis_since(time) > WATCH_DELAY_MILLIS).then(|| {
+        format!("source {source} was last read {}, so its later changes are unknown", datetime::local(time, zone))
+    })
+}
+
 /// Returns the readings of a backup.
 pub(crate) fn metadata(opened: &OpenedBackup) -> BackupMetadata {
     BackupMetadata::of(&BackupItems::of(opened, &backup::history::everything()), &RULES)

@@ -8,7 +8,7 @@
 
 mod advice;
 pub mod agent_reinstall;
-mod ages;
+pub(crate) mod ages;
 mod audit;
 mod choice;
 mod cluster_keys;

@@ -15,7 +15,7 @@ mod objects;
 mod rbac;
 pub mod restore;
 mod restore_requests;
-pub mod selection_history;
+
 mod source_kind;
 pub mod vendor;
 
@@ -32,7 +32,8 @@ pub use config::{KubernetesConfig, connection_of};
 pub use content_search::make_searchable;
 pub use objects::catalog::KindCatalog;
 pub use objects::catalog::name_matching::is_category;
-pub use objects::name::{KindName, ObjectName};
+pub use loss::TIMELINE_RULES;
+pub use objects::name::{KindName, ObjectName, defined_namespace, object_name};
 pub use objects::namespace_owner::backed_up_owner;
 pub use objects::operator_rules::OperatorRules;
 pub use objects::terminating::is_marked as is_marked_terminating;

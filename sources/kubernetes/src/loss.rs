@@ -7,13 +7,14 @@ use backup::source::loss::{
     Comparison, Damage, GroupScope, Groups, LossRules, ObjectRole, ObjectRules, compare,
 };
 use backup::source::loss_scope::ItemPlace;
+use backup::timeline::ItemRules;
 use bundle::{Item, ItemKind};
 use serde::Deserialize;
 use serde_json::Value;
 
 use crate::KindCatalog;
 use crate::config::select::is_omitted_path;
-use crate::objects::name::ObjectName;
+use crate::objects::name::{ObjectName, one_of_each_kind};
 use crate::objects::{json_fields, normalize, requirements};
 use crate::restore::has_own_label;
 use crate::restore::rules::{assigned_fields, helm_record, order};
@@ -50,6 +51,20 @@ pub(crate) const RULES: LossRules = LossRules {
         },
         selects: |metadata| KindCatalog::decode(metadata).selected_paths(),
     }),
+};
+
+/// The rules for a timeline of Kubernetes objects.
+pub const TIMELINE_RULES: ItemRules = ItemRules {
+    kind_of_object: |item| (item.kind == ItemKind::Object).then_some(&crate::KIND),
+    is_deleted: RULES.is_terminating,
+    is_undecrypted: |_, _| false,
+    context_items: |_, _| Vec::new(),
+    unlisted: |metadata, paths| {
+        let catalog = KindCatalog::decode(metadata);
+        let kinds = one_of_each_kind(paths.into_iter()).map(|name| name.kind);
+        let unlisted = kinds.filter(|kind| catalog.selection().is_none_or(|it| it.is_unlisted(kind)));
+        unlisted.map(|kind| format!("{kind}/").into_bytes()).collect()
+    },
 };
 
 /// Path prefixes of the objects that hold values.

@@ -8,11 +8,12 @@ use backup::history::items::{find, of_source};
 use backup::history::{HistoryItemFilter, HistoryReader, ItemPair};
 use backup::inspect::ItemListing;
 use backup::opened::{BackupReadError, OpenedBackup};
+use backup::timeline::is_snapshot_entry;
 use bundle::Item;
 use serde::Serialize;
 
 use crate::history::{
-    BackupComparison, ComparedBackup, DiffDetail, context_items, is_snapshot_entry, is_undecrypted,
+    BackupComparison, ComparedBackup, DiffDetail, context_items, is_undecrypted,
     render_changes,
 };
 

@@ -3,10 +3,11 @@
 use backup::history::{BackupItems, ItemChangeKind, LayeredItems, everything};
 use backup::store::BackupInfo;
 use backup::testing::{info, item};
+use backup::timeline::{RestoreCandidate, Timeline};
 use bundle::{Completeness, Item, ItemKind, SourceStatus, Xattr};
 use proto_types::{BundleId, LogTime};
 
-use crate::history::{RestoreCandidate, Timeline};
+use crate::history::RULES;
 
 /// Builds a backup with its own manifest, which follows the previous backup's. `menu` is the
 /// content of its only file.
@@ -19,14 +20,15 @@ fn seen(number: u8, menu: Option<u8>) -> BackupItems {
             source: "files".to_owned(),
             state: Completeness::Complete,
         }],
-        metadata: Default::default(),
+        readings: Vec::new(),
+metadata: Default::default(),
         predecessor: Some(BundleId::from_bytes([number - 1; 32])),
     }
 }
 
 /// Builds a timeline from backups given oldest first.
 fn timeline_of(backups: impl DoubleEndedIterator<Item = BackupItems>) -> Timeline {
-    let mut timeline = Timeline::new(everything());
+    let mut timeline = Timeline::new(everything(), &RULES);
     backups.rev().for_each(|seen| timeline.add_older(seen));
     timeline
 }

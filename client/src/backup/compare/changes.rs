@@ -3,19 +3,19 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::ops::ControlFlow;
-use std::sync::Arc;
+
 
 use backup::diff::RenderedChange;
-use backup::history::last_good::LossSpans;
+
 use backup::history::{HistoryItemFilter, UnreadBackups};
 use backup::progress::NoProgress;
 use backup::store::BackupInfo;
-use bundle::{BundleOrigin, ItemKey, ItemKind};
+use backup::timeline::{self, Event, Timeline};
+use bundle::{BundleOrigin, Item, ItemKey, ItemKind};
 use proto_types::{LogTime, Sequence, count};
-use sources::history::{BackupComparison, ComparedBackup, DiffDetail, NameSearch, Timeline};
+use sources::history::{BackupComparison, ComparedBackup, DiffDetail, NameSearch, RULES};
 
-use super::lifetime::{LastGoodBackups, namespace_deletions};
-use crate::backup::items::targets::defined_namespace;
+use super::versions::{Deletions, deletion_args, tracked};
 use crate::backup::store::reader::ClusterBackups;
 use crate::backup::{BackupKey, DiffOptions, ItemFilter, NameFilter, Repository};
 use crate::selector::Selector;
@@ -63,8 +63,9 @@ pub(crate) struct ClusterChanges {
     pub(super) wanted: HistoryItemFilter,
     /// The diff of each pair in each timeline step.
     pub(super) rendered: Vec<Vec<RenderedChange>>,
-    /// The last good backup of each deleted namespace, by the first backup that shows the deletion.
-    pub(super) last_good: HashMap<(ItemKey, usize), Sequence>,
+    /// The deletion of each item, by the backup in which the item disappears.
+    pub(super) deletions: HashMap<(ItemKey, Sequence), Deletion>,
+    pub(super) deleted_namespaces: Vec<(Item, Deletion)>,
     /// Commit time of the cluster's latest backup.
     pub(super) newest: LogTime,
     pub(super) unread: UnreadBackups,
@@ -119,33 +120,29 @@ impl Client {
     }
 }
 
-fn last_good_backups(
-    timeline: &Timeline,
-    losses: LossSpans,
-) -> HashMap<(ItemKey, usize), Sequence> {
-    let deletions = namespace_deletions(timeline);
-    if deletions.is_empty() {
-        return HashMap::new();
+/// The deletion of an item or a namespace.
+pub(super) struct Deletion {
+    /// The indexes of the first backup that shows it, and of the one in which it is complete.
+    pub(super) shown: usize,
+    pub(super) gone: usize,
+    pub(super) items: usize,
+    /// The last backup before it, and the arguments that reverse it.
+    pub(super) restore: Option<(Sequence, Vec<String>)>,
+}
+
+impl Deletion {
+    fn of(timeline: &Timeline, event: &Event<'_>) -> Self {
+        let before = event.before(timeline).map(|place| timeline.backups[place].info.sequence);
+        Self {
+            shown: event.versions[0].shown,
+            gone: event.versions.iter().map(|it| it.gone.unwrap_or(0)).min().unwrap_or(0),
+            items: event.items().len(),
+            restore: before.zip(deletion_args(timeline, event)),
+        }
     }
-    let runs = timeline.version_runs();
-    let last_good = LastGoodBackups::new(timeline, &runs, losses);
-    let found = deletions.iter().filter_map(|deletion| {
-        let key = &deletion.namespace.key;
-        let place = last_good.of(runs.get(key)?, deletion.first)?;
-        Some(((key.clone(), deletion.first), timeline.backups[place].info.sequence))
-    });
-    found.collect()
 }
 
 impl Repository {
-    /// Returns the recorded losses, if a timeline has a deleted namespace that they may concern.
-    pub(super) async fn loss_spans(&self, cluster: &str, timeline: &Timeline) -> LossSpans {
-        if namespace_deletions(timeline).is_empty() {
-            return LossSpans::default();
-        }
-        LossSpans::of(&self.findings(cluster).await.unwrap_or_default())
-    }
-
     /// Returns the changes in a time range. The report names clusters that could not be read.
     #[proto::boxed]
     pub async fn changes(
@@ -239,14 +236,9 @@ impl ChangesQuery<'_> {
             kinds.retain(|kind| catalog.matches_any_kind(kind));
             wanted = self.items.searching(&self.search, catalog);
         }
-        // An object's Namespace decides from which backups it can be restored.
-        let (matches, is_search) = (wanted.clone(), !self.search.is_empty());
-        let tracked: HistoryItemFilter =
-            Arc::new(move |item| matches(item) || is_search && defined_namespace(item).is_some());
-        let what = (&tracked, Some(self.since));
-        let (mut timeline, mut unread) =
-            sources::history::timeline(&reader, infos, what, &NoProgress).await?;
-        let has_any = !timeline.steps.is_empty()
+        let what = (&tracked(&wanted), Some(self.since));
+        let (mut timeline, mut unread) = timeline::read(&reader, infos, what, &RULES, &NoProgress).await?;
+        let has_any = timeline.steps.iter().flat_map(|it| &it.pairs).any(|it| wanted(&it.item))
             || backups.opened.manifest().items.iter().any(|item| (self.wanted)(item));
         let changed = timeline
             .steps
@@ -256,8 +248,18 @@ impl ChangesQuery<'_> {
             .flatten();
         let namespaces =
             self.items.matched_namespaces(changed.chain(&backups.opened.manifest().items));
-        let losses = self.repository.loss_spans(cluster, &timeline).await;
-        let last_good = last_good_backups(&timeline, losses);
+        let all = Deletions::of(&timeline);
+        let events = all.histories.runs.values().flat_map(|runs| all.of_item(runs));
+        let (mut deletions, mut deleted_namespaces) = (HashMap::new(), Vec::new());
+        for event in events {
+            let (deletion, item) = (Deletion::of(&timeline, &event), event.versions[0].item);
+            match event.namespace {
+                Some(namespace) => deleted_namespaces.push((namespace.clone(), deletion)),
+                None => _ = deletions.insert((item.key.clone(), timeline.backups[deletion.gone].info.sequence), deletion),
+            }
+        }
+        deleted_namespaces.retain(|(_, it)| (it.gone..=it.shown).any(|at| timeline.is_within(at, self.since, self.until)));
+        drop(all);
         timeline.keep_within(self.since, self.until);
         let comparisons = timeline.steps.iter().map(|step| {
             let infos = [step.older, step.newer].map(|place| &timeline.backups[place].info);
@@ -288,9 +290,7 @@ impl ChangesQuery<'_> {
         Ok(ClusterChanges {
             timeline,
             wanted,
-            rendered,
-            last_good,
-            newest,
+            rendered, deletions, deleted_namespaces, newest,
             unread,
             removed,
             is_origin_proven,

@@ -1,7 +1,7 @@
 //! Builds the report of items that changed between backups in a time range: groups of related
 //! changes, and notes about missing information per cluster. Performs no I/O.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 
 use backup::diff::field_managers::ChangeAttribution;
 use backup::diff::{ContentComparison, ItemGrouping, RenderedChange};
@@ -9,14 +9,15 @@ use backup::history::{self, ChangeBurst, ChangeEvent, ItemChangeKind};
 use backup::inspect::item_kind_name;
 use backup::items::secret_objects::helm_revision;
 use backup::text::stored_text;
-use bundle::{Completeness, ItemKind};
+use backup::timeline::{Timeline, namespace_name};
+use bundle::{Completeness, Item};
 use jiff::tz::TimeZone;
 use proto_types::{BackupId, LogTime, Sequence};
 use serde::Serialize;
-use sources::history::Timeline;
 
-use super::changes::{ChangesRequest, ClusterChanges};
-use super::lifetime::{NamespaceDeletion, namespace_deletions};
+
+use super::changes::{ChangesRequest, ClusterChanges, Deletion};
+
 use super::scan::{ClusterAnswer, require_fully_read};
 use crate::backup::items::filter::path_of;
 use crate::backup::items::targets;
@@ -58,30 +59,17 @@ pub struct NamespaceDeletionView {
     pub objects: usize,
     /// The last backup from before the deletion, unless that began before the time range.
     pub last_point: Option<String>,
-    /// The `restore` arguments that select the namespace and its target.
-    pub restore_args: Vec<String>,
+    /// The `restore` arguments that reverse the deletion.
+pub restore_args: Vec<String>,
 }
 
 impl NamespaceDeletionView {
-    fn of(
-        cluster: &str,
-        timeline: &Timeline,
-        deletion: &NamespaceDeletion<'_>,
-        last_good: Option<Sequence>,
-        zone: &TimeZone,
-    ) -> Self {
-        let (item, (after, at)) = (deletion.namespace, timeline.time_of(deletion.first));
-        let info = |index: usize| &timeline.backups[index].info;
-        Self {
-            cluster: cluster.to_owned(),
-            name: deletion.name.clone(),
-            id: ItemId::new(&item.key.source, &item.key.path),
-            at,
-            at_local: format_time_range(after, at, zone),
-            objects: deletion.objects,
-            last_point: last_good.map(|sequence| BackupId::new(cluster, sequence).to_string()),
-            restore_args: targets::namespace_args(&deletion.name, item, info(deletion.first + 1)),
-        }
+    fn of(timeline: &Timeline, item: &Item, deletion: &Deletion, zone: &TimeZone) -> Self {
+        let (info, (after, at)) = (&timeline.backups[deletion.shown].info, timeline.time_of(deletion.shown));
+        let (cluster, name) = (info.cluster_name.clone(), namespace_name(item).unwrap_or_default().to_owned());
+        let ItemRestoreView { last_point, restore_args, .. } = ItemRestoreView::of(info, Some(deletion), targets::namespace_args(&name, item, info));
+        let (id, at_local) = (ItemId::new(&item.key.source, &item.key.path), format_time_range(after, at, zone));
+        Self { cluster, name, id, at, at_local, objects: deletion.items - 1, last_point, restore_args }
     }
 }
 
@@ -145,22 +133,24 @@ pub struct ItemRestoreView {
     pub cluster: String,
     /// The last backup with the item, unless its deletion had already begun in that.
     pub last_point: Option<String>,
-    /// The `restore` arguments that select the item and its target.
+    /// The `restore` arguments that reverse the deletion.
     pub restore_args: Vec<String>,
 }
 
 impl ItemRestoreView {
-    fn of(event: &ChangeEvent<'_>, answers: &[ClusterAnswer<'_, ClusterChanges>]) -> Option<Self> {
-        let (cluster, answer) = answers.iter().find(|(name, _)| *name == event.cluster)?;
-        let mut backups = answer.as_ref().ok()?.as_ref()?.timeline.backups.iter();
-        let info = &backups.find(|it| it.info.sequence == event.backups[0])?.info;
-        let item = &event.pair.item;
-        Some(Self {
-            cluster: (*cluster).to_owned(),
-            last_point: (!targets::is_deleted(item))
-                .then(|| BackupId::new(cluster, info.sequence).to_string()),
-            restore_args: targets::item_args(item, info, item.kind == ItemKind::Record, false),
-        })
+    /// `selection` selects the items and their target, in case the deletion began before the time range.
+    fn of(backup: &backup::store::BackupInfo, deletion: Option<&Deletion>, selection: Vec<String>) -> Self {
+        let cluster = backup.cluster_name.clone();
+        let (before, args) = deletion.and_then(|it| it.restore.clone()).unzip();
+        let search = || [crate::restore::DeletionWindow::default().to_args(&cluster), selection].concat();
+        Self { last_point: before.map(|it| BackupId::new(&cluster, it).to_string()), restore_args: args.unwrap_or_else(search), cluster }
+    }
+
+    fn find(event: &ChangeEvent<'_>, answers: &[ClusterAnswer<'_, ClusterChanges>]) -> Option<Self> {
+        let answer = answers.iter().find(|(name, _)| *name == event.cluster)?.1.as_ref().ok()?.as_ref()?;
+        let (info, item) = (&answer.timeline.backups[answer.timeline.place_of(event.backups[1])?].info, &event.pair.item);
+        let deletion = answer.deletions.get(&(item.key.clone(), info.sequence));
+        Some(Self::of(info, deletion, targets::item_args(item, info, false, false)))
     }
 }
 
@@ -198,28 +188,21 @@ impl ChangesView {
         let (mut all, mut deleted_namespaces) = (Vec::new(), Vec::new());
         for (cluster, answer) in answers {
             let Ok(Some(answer)) = answer else { continue };
-            let (timeline, mut merged) = (&answer.timeline, HashSet::new());
-            // To undo any part of a namespace's deletion, restore the backup from before all of it.
-            let mut undone_by = HashMap::new();
-            for deletion in namespace_deletions(timeline) {
-                let last_good = answer
-                    .last_good
-                    .get(&(deletion.namespace.key.clone(), deletion.first))
-                    .copied();
-                let pairs = deletion.pairs.iter().copied().map(std::ptr::from_ref);
-                if is_feed && (answer.wanted)(deletion.namespace) {
-                    merged.extend(pairs);
-                    deleted_namespaces.push(NamespaceDeletionView::of(
-                        cluster, timeline, &deletion, last_good, zone,
-                    ));
-                } else if let Some(last_good) = last_good {
-                    undone_by.extend(pairs.map(|pair| (pair, last_good)));
-                }
-            }
+            let timeline = &answer.timeline;
+            let is_merged = |namespace: &Item| is_feed && (answer.wanted)(namespace);
+            let shown = answer.deleted_namespaces.iter().filter(|it| is_merged(&it.0));
+            deleted_namespaces.extend(shown.map(|(item, it)| NamespaceDeletionView::of(timeline, item, it, zone)));
             for mut event in events(cluster, answer).filter(|it| (answer.wanted)(&it.pair.item)) {
-                let pair = std::ptr::from_ref(event.pair);
-                event.backups[0] = undone_by.get(&pair).copied().unwrap_or(event.backups[0]);
-                all.extend((!merged.contains(&pair)).then_some(event));
+                let item = &event.pair.item;
+                let is_ending = event.change == ItemChangeKind::Deleted || targets::is_deleted(item);
+                let within = answer.deleted_namespaces.iter().find(|(namespace, it)| {
+                    is_ending
+                        && timeline.place_of(event.backups[1]).is_some_and(|at| (it.gone..=it.shown).contains(&at))
+                        && timeline.is_in_namespace(item, namespace)
+                });
+                // To undo any part of a namespace's deletion, restore the backup from before all of it.
+                event.backups[0] = within.and_then(|it| it.1.restore.as_ref()).map_or(event.backups[0], |it| it.0);
+                all.extend(within.is_none_or(|it| !is_merged(&it.0)).then_some(event));
             }
         }
         deleted_namespaces.sort_by_key(|deletion| std::cmp::Reverse(deletion.at));
@@ -341,7 +324,7 @@ impl GroupView {
         for event in bursts.iter().flatten().filter(|it| it.change == ItemChangeKind::Deleted) {
             let of_item = restores.entry(path_of(&event.pair.item)).or_default();
             if of_item.last().is_none_or(|newer| newer.cluster != event.cluster) {
-                of_item.extend(ItemRestoreView::of(event, answers));
+                of_item.extend(ItemRestoreView::find(event, answers));
             }
         }
         for change in self.changes.iter_mut().filter(|it| it.change == ItemChangeKind::Deleted) {
@@ -451,7 +434,7 @@ fn notes(
     notes.extend(backups[newest].source_statuses.iter().filter_map(|status| {
         let (Completeness::Failed(reason) | Completeness::Incomplete(reason)) = &status.state
         else {
-            return None;
+            return crate::restore::ages::lag_note(&backups[newest], &status.source, zone);
         };
         let reason = stored_text::reason(reason);
         Some(format!(

@@ -4,17 +4,16 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use backup::history::last_good::LossSpans;
-use backup::history::{HistoryItemFilter, ItemChangeKind};
+use backup::history::HistoryItemFilter;
 use backup::source::loss_scope::{ItemPlace, LossScope, NAMESPACE_KIND};
 use backup::store::BackupInfo;
+use backup::timeline::{self, Timeline, namespace_name, run_at};
 use bundle::Item;
 use proto_types::LogTime;
-use sources::history::Timeline;
+use sources::history::RULES;
 
-use super::lifetime::{LastGoodBackups, is_live, lifetimes, run_at};
+use super::versions::{Deletions, deletion_args};
 use crate::backup::BackupKey;
-use crate::backup::items::targets::defined_namespace;
 use crate::{Client, Result};
 
 /// Number of backups that are read before and after each held one.
@@ -37,42 +36,35 @@ pub struct DeletedNamespace {
     pub is_time_exact: bool,
     /// Whether the newest backup has a namespace of this name again.
     pub is_recreated: bool,
-    /// Whether the cluster has other sources.
-    pub has_other_sources: bool,
+    /// The `restore` arguments that reverse the deletion.
+pub restore_args: Vec<String>,
     /// The IDs of the losses that are known not to include it.
     pub other_losses: Vec<u64>,
 }
 
-fn deletions(
-    timeline: &Timeline,
-    held: &BTreeSet<u64>,
-    losses: LossSpans,
-) -> Vec<DeletedNamespace> {
-    let (all, mut found) = (timeline.version_runs(), Vec::new());
-    let last_good = LastGoodBackups::new(timeline, &all, losses);
-    let info = |place: usize| &timeline.backups[place].info;
-    let places = (0..timeline.backups.len()).rev();
-    for place in places.filter(|place| held.contains(&info(*place).sequence.get())) {
-        let deletions = all.values().filter_map(|runs| {
-            let name = defined_namespace(runs[0].item)?;
-            // Older agents hold a backup in which the namespace is already terminating.
-            run_at(runs, place).filter(|run| run.change != ItemChangeKind::Deleted)?;
-            let deleted = lifetimes(timeline, runs).iter().rfind(|it| it.first >= place)?.deleted?;
-            Some(DeletedNamespace {
-                source: runs[0].item.key.source.clone(),
-                name,
-                held: info(place).sequence.get(),
-                last_backup: info(last_good.of(runs, deleted)?).sequence.get(),
-                deleted: info(deleted).committed_ms,
-                is_time_exact: !timeline.follows_gap(deleted),
-                is_recreated: is_live(&runs[0]),
-                has_other_sources: timeline.backups[place].source_statuses.len() > 1,
-                other_losses: Vec::new(),
-            })
-        });
-        found.extend(deletions);
-    }
-    found
+fn deletions(timeline: &Timeline, held: &BTreeSet<u64>) -> Vec<DeletedNamespace> {
+    let (all, number) = (Deletions::of(timeline), |place: usize| timeline.backups[place].info.sequence.get());
+    let places = (0..timeline.backups.len()).rev().filter(|place| held.contains(&number(*place)));
+    let found = places.flat_map(|place| all.namespaces.iter().map(move |it| (place, it))).filter_map(|(place, event)| {
+        let (namespace, shown) = (event.namespace?, event.versions.last()?.shown);
+        let runs = &all.histories.runs[&namespace.key];
+        // Older agents hold a backup in which the namespace is already terminating.
+        let lifetimes = all.histories.lifetimes(runs);
+        run_at(runs, place).filter(|it| it.change != backup::history::ItemChangeKind::Deleted)?;
+        lifetimes.iter().rfind(|it| it.first >= place).filter(|it| it.deleted == Some(shown))?;
+        Some(DeletedNamespace {
+            source: namespace.key.source.clone(),
+            name: namespace_name(namespace)?.to_owned(),
+            held: number(place),
+            last_backup: number(event.before(timeline)?),
+            deleted: event.until,
+            is_time_exact: !timeline.follows_gap(shown),
+            is_recreated: timeline.is_live(&runs[0]),
+            restore_args: deletion_args(timeline, event)?,
+            other_losses: Vec::new(),
+        })
+    });
+    found.collect()
 }
 
 impl Client {
@@ -102,10 +94,10 @@ impl Client {
         let (reader, (bar, listener)) =
             (backups.reader(keys, 4), self.session().manifest_progress());
         let found =
-            sources::history::timeline(&reader, &selected, (&wanted, None), &listener).await;
+            timeline::read(&reader, &selected, (&wanted, None), &RULES, &listener).await;
         bar.finish();
         let (timeline, _) = found?;
-        let mut found = deletions(&timeline, held, repository.loss_spans(cluster, &timeline).await);
+        let mut found = deletions(&timeline, held);
         for loss in repository.findings(cluster).await?.into_iter().filter_map(|it| it.loss) {
             let Some(scope) = LossScope::decrypt(backups.opened.keyring(), loss.id, &loss.scope)
             else {

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 
-use backup::history::last_good::LossSpans;
+
 use backup::history::{HistoryItemFilter, ItemChangeKind};
 use backup::inspect::item_kind_name;
 use backup::items::content_query::ContentQuery;
@@ -12,23 +12,22 @@ use backup::items::document::SecretDisplay;
 use backup::progress::NoProgress;
 use backup::store::BackupSelector;
 use backup::text::stored_text;
-use bundle::{BundleOrigin, Completeness, Item, ItemKey};
+use backup::timeline::{self, ItemVersionRun, Lifetime, State, Timeline, run_at};
+use bundle::{BundleOrigin, Completeness, Item};
 use proto_types::{BackupId, ByteCount, Sequence, count, lock};
 use serde::Serialize;
 use source_kubernetes::KindCatalog;
 use sources::content_search::{self, ContentMatches};
-use sources::history::{ItemVersionRun, NameSearch, TEXT_BYTES_MAX, Timeline};
+use sources::history::{NameSearch, RULES, TEXT_BYTES_MAX};
 
-use super::lifetime::{
-    LastGoodBackups, Lifetime, has_children, is_live, lifetimes, match_periods, restorable_index,
-    run_at, with_last_value,
-};
+use super::versions::{Deletions, deletion_args, has_children, match_periods, restorable_index, tracked, with_last_value};
 use super::scan::{ClusterAnswer, require_fully_read};
 use crate::backup::items::filter::path_of;
 use crate::backup::items::targets::{self, defined_namespace, object_name};
 use crate::backup::store::reader::ClusterBackups;
 use crate::backup::{BackupKey, ErrorView, ItemFilter, ItemId, NameFilter, Repository, UnreadView};
 use crate::name_list::first_names;
+use crate::restore::ages;
 use crate::selector::Selector;
 use crate::shell::restore_command;
 use crate::{Client, Error, Result, datetime};
@@ -297,14 +296,9 @@ impl FindQuery<'_> {
         let reader = backups.reader(self.keys, self.cluster_count);
         let kinds = backups.kinds(&reader, &self.search).await?;
         let wanted = self.request.items.searching(&self.search, kinds.clone());
-        let matches = wanted.clone();
-        // An object's Namespace decides from which backups it can be restored.
-        let tracked: HistoryItemFilter =
-            Arc::new(move |item: &Item| matches(item) || defined_namespace(item).is_some());
-        let (timeline, mut unread) =
-            sources::history::timeline(&reader, &backups.infos, (&tracked, None), &NoProgress)
-                .await?;
-        let runs = timeline.version_runs();
+        let (timeline, mut unread) = timeline::read(&reader, &backups.infos, (&tracked(&wanted), None), &RULES, &NoProgress).await?;
+        let deletions = Deletions::of(&timeline);
+        let runs = &deletions.histories.runs;
         let mut contents = ContentMatches::default();
         if let Some(query) = self.content {
             let client = self.repository.client();
@@ -323,8 +317,8 @@ impl FindQuery<'_> {
         let matching: Vec<&Item> =
             runs.values().map(|runs| runs[0].item).filter(|item| wanted(item)).collect();
         self.record_matched_flags(&matching, &kinds);
-        let losses = self.repository.loss_spans(cluster, &timeline).await;
-        let mut found = self.items(cluster, &timeline, &runs, (&wanted, &contents), losses);
+        
+        let mut found = self.items(cluster, &deletions, (&wanted, &contents));
         let matches = found.len();
         let limit = self.request.limit.unwrap_or(usize::MAX);
         found.sort_by(|(one, _), (other, _)| one.order().cmp(&other.order()));
@@ -395,10 +389,9 @@ impl FindQuery<'_> {
         let notes = source_statuses.filter_map(|status| {
             let (Completeness::Failed(reason) | Completeness::Incomplete(reason)) = &status.state
             else {
-                return None;
+                return ages::lag_note(newest, &status.source, self.repository.session().time_zone());
             };
-            Some(format!(
-                "results for source {} may be out of date because it is not complete in {}: {}",
+            Some(format!("results for source {} may be out of date because it is not complete in {}: {}",
                 status.source,
                 BackupId::new(cluster, newest.info.sequence),
                 stored_text::reason(reason)
@@ -411,13 +404,12 @@ impl FindQuery<'_> {
     fn items<'t>(
         &self,
         cluster: &str,
-        timeline: &Timeline,
-        all_runs: &BTreeMap<&'t ItemKey, Vec<ItemVersionRun<'t>>>,
+        deletions: &Deletions<'t>,
         (wanted, contents): (&HistoryItemFilter, &ContentMatches<'t>),
-        losses: LossSpans,
-    ) -> Vec<(FoundItem, usize)> {
+        ) -> Vec<(FoundItem, usize)> {
+let (histories, timeline, all_runs) = (&deletions.histories, deletions.histories.timeline, &deletions.histories.runs);
         let (candidates, session) = (timeline.restore_candidates(), self.repository.session());
-        let last_good = LastGoodBackups::new(timeline, all_runs, losses);
+        
         let backup = |index: usize| {
             BackupId::new(cluster, timeline.backups[index].info.sequence).to_string()
         };
@@ -426,9 +418,9 @@ impl FindQuery<'_> {
             let prefix = if is_late || timeline.follows_gap(index) { "by " } else { "" };
             format!("{prefix}{}", datetime::local(time(index), session.time_zone()))
         };
-        let period = |runs: &[ItemVersionRun<'t>], it: &Lifetime| PeriodView {
+        let period = |it: &Lifetime| PeriodView {
             first_point: backup(it.first),
-            last_point: backup(it.deleted.and_then(|at| last_good.of(runs, at)).unwrap_or(it.last)),
+            last_point: backup(it.last),
             first_seen: datetime::rfc3339(time(it.first)),
             last_seen: datetime::rfc3339(time(it.last)),
             deleted: it.deleted.map(|index| datetime::rfc3339(time(index))),
@@ -442,20 +434,21 @@ impl FindQuery<'_> {
                 Some(_) if runs.iter().all(|run| contents.fields(run).is_empty()) => continue,
                 _ => match_periods(timeline, runs, |run| contents.fields(run)),
             };
-            let periods = lifetimes(timeline, runs);
+            let live_runs = histories.live_runs(runs);
+let periods = histories.lifetimes(&live_runs);
             let state = match periods.last() {
                 Some(Lifetime { deleted: Some(_), .. }) => "deleted",
-                _ if is_live(&runs[0]) => "present",
+                _ if matches!(timeline.state(runs, 0), State::Present(_)) => "present",
                 _ => "unknown",
             };
             if self.request.names.only_deleted && state != "deleted" {
                 continue;
             }
-            let live = last_good.of(runs, 0).and_then(|last| {
-                Some(ItemVersionRun {
-                    last,
-                    ..run_at(runs, last).filter(|run| is_live(run))?.clone()
-                })
+            let deletion = deletions.of_item(runs).into_iter().next().filter(|_| state == "deleted");
+            let last = deletion.as_ref().and_then(|it| it.before(timeline));
+            let last = last.or_else(|| Some(live_runs.iter().find(|it| timeline.is_live(it))?.last));
+            let live = last.and_then(|last| {
+                Some(ItemVersionRun { last, ..run_at(runs, last).filter(|run| timeline.is_live(run))?.clone() })
             });
             let listed = || runs.iter().find(|run| run.change != ItemChangeKind::Deleted);
             let last_value = live.as_ref().map(|live| with_last_value(runs, live));
@@ -464,22 +457,19 @@ impl FindQuery<'_> {
             let index = restorable.unwrap_or(run.last);
             let contents = defined_namespace(run.item).filter(|_| live.is_some());
             let restore_args = restorable.map(|_| {
-                let info = &timeline.backups[index].info;
-                let mut args = vec!["--backup".to_owned(), backup(index)];
-                if let Some(bucket) = session.bucket() {
-                    args.extend(crate::shell::bucket_args(bucket.url(), bucket.time()));
-                }
-                args.extend(match &contents {
-                    Some(name) => targets::namespace_args(name, run.item, info),
-                    None => {
-                        let has_children = has_children(all_runs, run.item, index);
-                        targets::item_args(run.item, info, has_children, false)
-                    }
+                let args = deletion.as_ref().and_then(|it| deletion_args(timeline, it)).unwrap_or_else(|| {
+                    let info = &timeline.backups[index].info;
+                    let items = match &contents {
+                        Some(name) => targets::namespace_args(name, run.item, info),
+                        None => targets::item_args(run.item, info, has_children(all_runs, run.item, index), false),
+                    };
+                    [vec!["--backup".to_owned(), backup(index)], items].concat()
                 });
-                args
+                let bucket = session.bucket().map(|it| crate::shell::bucket_args(it.url(), it.time()));
+                [args, bucket.unwrap_or_default()].concat()
             });
             let warning = match state {
-                "unknown" => Some("later backups did not read its source"),
+                "unknown" => Some("the newest backup did not read it"),
                 _ if live.is_none() => Some("its deletion began before the oldest kept backup"),
                 _ => None,
             };
@@ -504,7 +494,7 @@ impl FindQuery<'_> {
                 path: path_of(run.item),
                 kind: item_kind_name(run.item.kind),
                 state,
-                periods: periods.iter().rev().map(|it| period(runs, it)).collect(),
+                periods: periods.iter().rev().map(period).collect(),
                 last_point: backup(index),
                 command: None,
                 restore_args,

@@ -11,17 +11,16 @@ use backup::diff::{ContentComparison, RenderedChange};
 use backup::history::{self, BackupItems, HistoryItemFilter, HistoryReader, ItemChangeKind};
 use backup::inspect::item_kind_name;
 use backup::text::escape::{self, plain};
+use backup::timeline::{self, ItemVersionRun, RestoreCandidateIndex, Timeline, TimelineStep};
 use bundle::{Item, ItemKey, ItemKind};
 use jiff::tz::TimeZone;
 use proto_types::{BackupId, Code, count};
 use serde::Serialize;
 use source_kubernetes::KindCatalog;
 use sources::history::{
-    BackupComparison, ComparedBackup, DiffDetail, ItemVersionRun, RestoreCandidateIndex, Timeline,
-    TimelineStep,
-};
+    BackupComparison, ComparedBackup, DiffDetail, RULES };
 
-use super::lifetime::{has_children, restorable_index};
+use super::versions::{Deletions, deletion_args, has_children, restorable_index, tracked};
 use super::undecrypted;
 use crate::backup::items::filter::{LIST_ITEMS, ObjectSelection, path_of};
 use crate::backup::items::targets;
@@ -134,7 +133,7 @@ pub async fn history(
         false => search_files(options, &text, &key, &mut labels, session).await?,
     };
     let HistorySearchResult { cluster, timeline, .. } = &searched;
-    let mut found = timeline.version_runs();
+    let mut found = runs_of(timeline, &searched.wanted);
     let warnings = undecrypted::warnings(timeline, |period| {
         found.is_empty() || found.keys().any(|key| key.source == period.source)
     });
@@ -185,7 +184,7 @@ impl Client {
         let searched =
             search_repository(&self.repository(), &options, &|_| wanted.clone(), keys, &mut labels)
                 .await?;
-        let found = searched.timeline.version_runs();
+        let found = runs_of(&searched.timeline, &wanted);
         if !found.contains_key(id.key()) {
             return Err(id.not_found(&format!("any readable backup of {cluster}")));
         }
@@ -193,6 +192,12 @@ impl Client {
         view.items.truncate(1);
         Ok(view)
     }
+}
+
+fn runs_of<'t>(timeline: &'t Timeline, wanted: &HistoryItemFilter) -> BTreeMap<&'t ItemKey, Vec<ItemVersionRun<'t>>> {
+    let mut runs = timeline.version_runs();
+    runs.retain(|_, runs| runs.iter().any(|it| wanted(it.item)));
+    runs
 }
 
 /// The diff of each version, by its item and the index of its first backup. Empty with `--brief`.
@@ -206,7 +211,9 @@ struct HistorySearchResult {
     /// The arguments that select the bucket that was searched, if any.
     bucket: Option<Vec<String>>,
     timeline: Timeline,
-    rendered: VersionDiffs,
+/// Selects the requested items among those of the timeline.
+wanted: HistoryItemFilter,
+rendered: VersionDiffs,
     /// Backups and files that could not be read.
     unread: Vec<UnreadView>,
     /// The path of an item with a similar name, to suggest.
@@ -225,6 +232,22 @@ impl HistorySearchResult {
         let timeline = &self.timeline;
         let (ways, zone) = (timeline.restore_candidates(), session.time_zone());
         let states = VersionViewBuilder { options, searched: self, found, ways, zone };
+        let deletions = Deletions::of(timeline);
+        let views = |runs: &[ItemVersionRun<'_>]| {
+            let mut views = Vec::from_iter(runs.iter().map(|run| states.of(run, &runs[0])));
+            // The last version of a missing item has the command that `find` and `changes` print too.
+            let deleted = deletions.of_item(&deletions.histories.runs[&runs[0].item.key]);
+            let deleted = deleted.first().filter(|_| self.files.is_empty() && !timeline.is_live(&runs[0]));
+            if let Some((event, place)) = deleted.and_then(|it| Some((it, it.before(timeline)?)))
+                && let Some(view) = views.get_mut(runs.partition_point(|run| run.first < place))
+                && let Some(args) = deletion_args(timeline, event).filter(|_| view.command.is_some())
+            {
+                let args = [args, self.bucket.clone().unwrap_or_default()].concat();
+                view.command = Some(restore_command(&args, &options.key_args));
+                *(if event.namespace.is_some() { &mut view.contents_args } else { &mut view.restore_args }) = Some(args);
+            }
+            views
+        };
         let items = found.values().map(|stretches| ItemHistory {
             source: stretches[0].item.key.source.clone(),
             path: path_of(stretches[0].item),
@@ -232,11 +255,8 @@ impl HistorySearchResult {
                 item_kind_name(stretches[0].item.kind),
                 &path_of(stretches[0].item),
             ),
-            states: stretches
-                .iter()
-                .map(|version_run| states.of(version_run, &stretches[0]))
-                .collect(),
-        });
+            states: views(stretches),
+});
         let (items, backups) = (items.collect(), timeline.backups.len());
         let gaps = (0..backups - 1).filter(|index| timeline.follows_gap(*index)).count();
         HistoryView {
@@ -305,21 +325,20 @@ async fn search_repository(
     let (reader, (bar, listener)) = (backups.reader(keys, 1), session.manifest_progress());
     let read = async {
         let search = async |kinds: &Arc<KindCatalog>| {
-            let wanted = filter(kinds);
-            sources::history::timeline(&reader, &backups.infos, (&wanted, None), &listener).await
+            timeline::read(&reader, &backups.infos, (&tracked(&filter(kinds)), None), &RULES, &listener).await
         };
         let mut kinds = Arc::new(KindCatalog::default());
         Arc::make_mut(&mut kinds).add_backup(&backups.opened).await?;
         let (mut timeline, mut unread) = search(&kinds).await?;
         // The name may belong to a kind that only older backups have.
-        if !kinds.is_empty() && (timeline.version_runs().is_empty() || text.contains(',')) {
+        if !kinds.is_empty() && (runs_of(&timeline, &filter(&kinds)).is_empty() || text.contains(',')) {
             let newest = kinds.clone();
             Arc::make_mut(&mut kinds).add_history(&reader, &backups.infos).await?;
             if kinds != newest {
                 (timeline, unread) = search(&kinds).await?;
             }
         }
-        let versions = timeline.version_runs().into_values().flatten();
+        let versions = runs_of(&timeline, &filter(&kinds)).into_values().flatten();
         let versions = versions.filter(|version| version.change != ItemChangeKind::Deleted);
         let versions =
             versions.map(|version| (&timeline.backups[version.first].info, version.item));
@@ -337,12 +356,13 @@ async fn search_repository(
         reason,
     };
     let unread = unread.into_iter().chain(removed).map(view).collect();
-    let is_unknown = timeline.steps.is_empty();
+    let wanted = filter(&kinds);
+let is_unknown = !timeline.steps.iter().flat_map(|it| &it.pairs).any(|it| wanted(&it.item));
     let items = &backups.opened.manifest().items;
     let alike = is_unknown.then(|| sources::history::nearest(text, items)).flatten().map(path_of);
     let (files, bucket) =
         (Vec::new(), session.bucket().map(|it| crate::shell::bucket_args(it.url(), it.time())));
-    Ok(HistorySearchResult { cluster, files, bucket, timeline, rendered, unread, alike, kinds })
+    Ok(HistorySearchResult { cluster, files, bucket, timeline, wanted, rendered, unread, alike, kinds })
 }
 
 async fn only_cluster(repository: &Repository, object: &str) -> Result<String> {
@@ -401,7 +421,7 @@ async fn search_files(
     for backup in &backups {
         labels.read_backup(backup, &wanted, session).await?;
     }
-    let mut timeline = Timeline::new(wanted);
+    let mut timeline = Timeline::new(wanted.clone(), &RULES);
     backups
         .iter()
         .for_each(|backup| timeline.add_older(BackupItems::of(backup, &history::everything())));
@@ -410,8 +430,7 @@ async fn search_files(
     Ok(HistorySearchResult {
         cluster: first.cluster_name,
         files,
-        bucket: None,
-        timeline,
+        bucket: None, timeline, wanted,
         rendered,
         unread,
         alike,

@@ -7,6 +7,7 @@ pub(crate) mod deleted_namespaces;
 pub(crate) mod diff;
 pub(crate) mod find;
 pub(crate) mod history;
-pub(crate) mod lifetime;
+
 mod scan;
 pub(crate) mod undecrypted;
+mod versions;

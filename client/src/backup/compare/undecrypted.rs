@@ -3,7 +3,7 @@
 
 use backup::store::BackupInfo;
 use backup::text::escape::plain;
-use sources::history::{Timeline, UndecryptedPeriod};
+use backup::timeline::{Timeline, UndecryptedPeriod};
 
 /// Consecutive backups in which a source is undecrypted.
 pub(crate) struct UndecryptedBackups<'a> {

@@ -1,66 +1,63 @@
-//! Derives from a timeline when items existed, and finds their last good backups. Backups
-//! are identified by their index in the timeline, newest first. Performs no I/O.
+//! Finds the backup and the command that restore a version in a timeline. Performs no I/O.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use backup::history::last_good::{LossSpans, PartContents, TimelineChoice, last_good_backup};
-use backup::history::{ItemChangeKind, ItemPair};
+use backup::history::{HistoryItemFilter, ItemChangeKind};
 use backup::items::content_query::FieldMatch;
 use backup::text::stored_text;
-use bundle::{Completeness, Item, ItemKey};
-use source_kubernetes::selection_history::live_item;
+use backup::timeline::{
+    Event, ItemHistories, ItemRuns, ItemVersionRun, Lifetime, LostVersion, RestoreCandidate,
+    RestoreCandidateIndex, Timeline,
+};
+use bundle::{Item, ItemKey};
+use source_kubernetes::is_marked_terminating;
 use source_vault::{RestorableVersion, newest_version, version_to_restore};
-use sources::history::{ItemVersionRun, RestoreCandidate, RestoreCandidateIndex, Timeline};
 
 use super::undecrypted::UndecryptedBackups;
-use crate::backup::items::targets::{defined_namespace, is_deleted, object_name};
+use crate::backup::items::targets::target_args;
+use crate::restore::when::{event_args, item_flags};
 
-/// A period in which an item existed without interruption.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Lifetime {
-    pub(super) first: usize,
-    pub(crate) last: usize,
-    /// The first backup that shows the deletion.
-    pub(crate) deleted: Option<usize>,
+/// Returns the filter for a timeline of the `wanted` items. A deletion begins when a namespace or CRD terminates.
+pub(super) fn tracked(wanted: &HistoryItemFilter) -> HistoryItemFilter {
+    let wanted = wanted.clone();
+    Arc::new(move |item| wanted(item) || is_marked_terminating(item))
 }
 
-/// Returns whether a backup read a source. Otherwise, the absence of an item proves nothing.
-pub(crate) fn was_read(timeline: &Timeline, place: usize, source: &str) -> bool {
-    !matches!(timeline.backups[place].source_status(source), None | Some(Completeness::Failed(_)))
+/// The deletions in a timeline, each as the event that restores only its item, or its namespace.
+pub(super) struct Deletions<'t> {
+    pub(super) histories: ItemHistories<'t>,
+    pub(super) namespaces: Vec<Event<'t>>,
 }
 
-/// Returns whether the item exists in the backups of a run, and is not being deleted.
-pub(crate) fn is_live(run: &ItemVersionRun<'_>) -> bool {
-    run.change != ItemChangeKind::Deleted && !is_deleted(run.item)
-}
+impl<'t> Deletions<'t> {
+    pub(super) fn of(timeline: &'t Timeline) -> Self {
+        let histories = ItemHistories::new(timeline);
+        let objects = histories.lost_versions(&|item| sources::kind_of_object(item).is_some());
+        let mut namespaces = histories.events(objects.iter().filter(|it| !histories.is_transient(it.item)));
+        namespaces.retain(|it| it.namespace.is_some());
+        Self { histories, namespaces }
+    }
 
-/// Returns the lifetimes of an item, oldest first, given its runs.
-pub(super) fn lifetimes(timeline: &Timeline, runs: &[ItemVersionRun<'_>]) -> Vec<Lifetime> {
-    lifetimes_with(runs, |place, item| was_read(timeline, place, &item.key.source))
-}
-
-/// Like [`lifetimes`]. `would_list` says whether a backup would have an item if it had existed.
-pub(crate) fn lifetimes_with(
-    runs: &[ItemVersionRun<'_>],
-    would_list: impl Fn(usize, &Item) -> bool,
-) -> Vec<Lifetime> {
-    let mut all: Vec<Lifetime> = Vec::new();
-    for run in runs.iter().rev() {
-        let is_listed = run.change != ItemChangeKind::Deleted;
-        let shows_deletion = |place: &usize| is_listed || would_list(*place, run.item);
-        let is_first = all.is_empty();
-        match all.last_mut().filter(|open| open.deleted.is_none()) {
-            Some(open) if is_live(run) => open.last = run.last,
-            Some(open) => open.deleted = (run.last..=run.first).rev().find(shows_deletion),
-            None if is_live(run) || is_first => {
-                let deleted = (!is_live(run)).then_some(run.first);
-                all.push(Lifetime { first: run.first, last: run.last, deleted });
-            }
-            None => {}
+    /// Returns the deletions of an item, newest first.
+    pub(super) fn of_item(&self, runs: &ItemRuns<'t>) -> Vec<Event<'t>> {
+        let own = self.namespaces.iter().filter(|it| it.namespace.is_some_and(|it| it.key == runs[0].item.key));
+        let versions = self.histories.lost_versions_of(runs);
+        match Vec::from_iter(own.cloned()) {
+            own if own.is_empty() => versions.iter().rev().flat_map(|it| self.histories.events([it])).collect(),
+            own => own,
         }
     }
-    all
+}
+
+/// Returns the `restore` arguments that reverse a deletion, unless no backup has its versions.
+pub(super) fn deletion_args(timeline: &Timeline, event: &Event<'_>) -> Option<Vec<String>> {
+    let before = &timeline.backups[event.before(timeline)?].info;
+    if !event.versions.iter().all(LostVersion::is_back) {
+        return Some(event_args(timeline, event));
+    }
+    let backup = vec!["--backup".to_owned(), before.id().to_string()];
+    Some([backup, item_flags(timeline, event), target_args(event.versions[0].item, before, false)].concat())
 }
 
 /// Returns each field of an item that matches a search, with each period in which it did. The newest
@@ -72,158 +69,17 @@ pub(super) fn match_periods<'a, 't>(
 ) -> Vec<(&'a FieldMatch, Lifetime)> {
     let mut all: Vec<(&FieldMatch, Lifetime)> = Vec::new();
     for run in runs.iter().rev() {
-        let shows_it = |place: &usize| {
-            run.change != ItemChangeKind::Deleted
-                || was_read(timeline, *place, &run.item.key.source)
-        };
         let mut new: BTreeSet<&FieldMatch> = fields(run).iter().collect();
         for (field, open) in all.iter_mut().filter(|(_, it)| it.deleted.is_none()) {
             match new.remove(field) {
                 true => open.last = run.last,
-                false => open.deleted = (run.last..=run.first).rev().find(shows_it),
+                false => open.deleted = timeline.first_proof(run),
             }
         }
         let period = || Lifetime { first: run.first, last: run.last, deleted: None };
         all.extend(new.into_iter().map(|field| (field, period())));
     }
     all.sort_by_key(|(_, period)| period.last);
-    all
-}
-
-/// The runs of one item, newest first.
-pub(crate) type ItemRuns<'t> = [ItemVersionRun<'t>];
-
-/// Returns the run that includes a backup, unless the item appeared only later.
-pub(crate) fn run_at<'a, 't>(
-    runs: &'a ItemRuns<'t>,
-    place: usize,
-) -> Option<&'a ItemVersionRun<'t>> {
-    runs.get(runs.partition_point(|run| run.first < place))
-}
-
-/// Supplies the items of a timeline to [`last_good_backup`].
-pub(super) struct LastGoodBackups<'a, 't> {
-    timeline: &'a Timeline,
-    losses: LossSpans,
-    /// Each Namespace, and the objects in it, by source and name.
-    namespaces: HashMap<(&'t str, String), (&'a ItemRuns<'t>, Vec<&'a ItemRuns<'t>>)>,
-}
-
-impl<'a, 't> LastGoodBackups<'a, 't> {
-    pub(super) fn new(
-        timeline: &'a Timeline,
-        all: &'a BTreeMap<&'t ItemKey, Vec<ItemVersionRun<'t>>>,
-        losses: LossSpans,
-    ) -> Self {
-        let mut namespaces = HashMap::<_, (&ItemRuns<'_>, Vec<_>)>::new();
-        for (key, runs) in all {
-            if let Some(name) = defined_namespace(runs[0].item) {
-                namespaces.entry((key.source.as_str(), name)).or_default().0 = runs;
-            } else if let Some(name) = object_name(runs[0].item).and_then(|it| it.namespace) {
-                namespaces.entry((key.source.as_str(), name)).or_default().1.push(&runs[..]);
-            }
-        }
-        Self { timeline, losses, namespaces }
-    }
-
-    /// Returns the item's last good backup as of the backup `from`. A Namespace represents its contents
-    /// too. A restore skips the objects of a terminating namespace, so they count as deleted.
-    pub(super) fn of(&self, runs: &ItemRuns<'t>, from: usize) -> Option<usize> {
-        let item = runs.first()?.item;
-        let own = defined_namespace(item);
-        let name = own.clone().or_else(|| object_name(item)?.namespace);
-        let namespace =
-            name.and_then(|name| self.namespaces.get(&(item.key.source.as_str(), name)));
-        let namespace_runs = namespace.map_or(&[][..], |it| it.0);
-        let is_live_at = |runs: &ItemRuns<'_>, place| run_at(runs, place).is_some_and(is_live);
-        let is_terminating = |place| {
-            run_at(namespace_runs, place)
-                .is_some_and(|it| it.change != ItemChangeKind::Deleted && !is_live(it))
-        };
-        if is_live_at(runs, from) && !is_terminating(from) {
-            return Some(from);
-        }
-        let contents = namespace.filter(|_| own.is_some()).into_iter().flat_map(|it| &it.1);
-        let items: Vec<&ItemRuns<'_>> = contents.copied().chain([runs]).collect();
-        // Nothing changes within a run, so its two ends represent it.
-        let ends = items.iter().copied().chain([namespace_runs]).flatten();
-        let ends =
-            ends.flat_map(|run| [run.last, run.first]).chain([from]).filter(|it| *it >= from);
-        let places: Vec<usize> = ends.collect::<BTreeSet<_>>().into_iter().collect();
-        let state = |place: &usize| {
-            let live = items.iter().filter(|_| !is_terminating(*place)).zip(0..).filter_map(
-                |(runs, name)| {
-                    let run = run_at(runs, *place).filter(|run| is_live(run))?;
-                    Some((name, live_item(run.item, namespace.map(|_| 0))))
-                },
-            );
-            let items: HashMap<_, _> = live.collect();
-            let namespaces = is_live_at(namespace_runs, *place).then_some(0).into_iter().collect();
-            let contents = PartContents {
-                is_listed: !items.is_empty(),
-                items,
-                namespaces,
-                is_announced: false,
-            };
-            self.losses.state(&self.timeline.backups[*place].info, Arc::new(contents))
-        };
-        match last_good_backup(&[places.iter().map(state).collect()], false) {
-            TimelineChoice::Deleted { index, .. } => Some(places[index]),
-            _ => None,
-        }
-    }
-}
-
-/// The deletion of a namespace, from its termination until it is gone.
-pub(super) struct NamespaceDeletion<'t> {
-    pub(super) namespace: &'t Item,
-    pub(super) name: String,
-    /// The first backup that shows the deletion.
-    pub(super) first: usize,
-    /// The number of objects that were removed with the namespace.
-    pub(super) objects: usize,
-    /// The changes that make up the deletion.
-    pub(super) pairs: Vec<&'t ItemPair>,
-}
-
-/// Returns the namespace deletions in the timeline's steps, oldest first.
-pub(super) fn namespace_deletions(timeline: &Timeline) -> Vec<NamespaceDeletion<'_>> {
-    let is_removal = |pair: &ItemPair| pair.change == ItemChangeKind::Deleted;
-    let is_ending = |pair: &ItemPair| is_removal(pair) || is_deleted(&pair.item);
-    let mut all: Vec<NamespaceDeletion<'_>> = Vec::new();
-    // The index of each deletion in progress, by source and name.
-    let mut open: HashMap<(&str, String), usize> = HashMap::new();
-    for step in timeline.steps.iter().rev() {
-        let mut ended = Vec::new();
-        for pair in &step.pairs {
-            let Some(name) = defined_namespace(&pair.item) else { continue };
-            let key = (pair.item.key.source.as_str(), name.clone());
-            if !is_ending(pair) || !was_read(timeline, step.newer, key.0) {
-                open.remove(&key);
-                continue;
-            }
-            let index = *open.entry(key.clone()).or_insert_with(|| {
-                all.push(NamespaceDeletion {
-                    namespace: &pair.item,
-                    name,
-                    first: step.newer,
-                    objects: 0,
-                    pairs: Vec::new(),
-                });
-                all.len() - 1
-            });
-            all[index].pairs.push(pair);
-            ended.extend(is_removal(pair).then_some(key));
-        }
-        for pair in step.pairs.iter().filter(|pair| !open.is_empty() && is_ending(pair)) {
-            let Some(name) = object_name(&pair.item).and_then(|it| it.namespace) else { continue };
-            if let Some(index) = open.get(&(pair.item.key.source.as_str(), name)) {
-                all[*index].objects += usize::from(is_removal(pair));
-                all[*index].pairs.push(pair);
-            }
-        }
-        open.retain(|key, _| !ended.contains(key));
-    }
     all
 }
 

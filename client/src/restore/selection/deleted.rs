@@ -269,7 +269,12 @@ impl<'a> History<'a> {
             None => it.successor.is_none(),
         };
         let versions = lost.versions.iter().filter(is_candidate).cloned();
-        let (inside, outside): (Vec<_>, Vec<_>) = versions.partition(|it| self.is_inside(it.shown));
+        let (inside, outside): (Vec<_>, Vec<_>) = versions.partition(|it| {
+            // A named item is in the window at any stage of its deletion.
+            let is_named = self.loss.is_none() && context.request.names(&it.item.key.path);
+            let end = it.gone.filter(|_| is_named).unwrap_or(it.shown);
+            (end..=it.shown).any(|place| self.is_inside(place))
+        });
         let chosen = match self.loss {
             Some(loss) => self.select_loss(loss, (inside, outside), &mut view).await?,
             None => self.select_window((inside, outside), &mut view)?,

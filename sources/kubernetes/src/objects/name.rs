@@ -156,6 +156,17 @@ pub(crate) fn one_of_each_kind<'a>(
     })
 }
 
+
+/// Returns the name of an item that is a Kubernetes object.
+pub fn object_name(item: &bundle::Item) -> Option<ObjectName> {
+    ObjectName::parse(&item.key.path).filter(|_| item.kind == bundle::ItemKind::Object)
+}
+
+/// Returns the name of an item that is a Kubernetes Namespace.
+pub fn defined_namespace(item: &bundle::Item) -> Option<String> {
+    backup::timeline::namespace_name(item).and_then(|_| Some(object_name(item)?.name))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use backup::history::last_good::{content_hash, last_good_backup};
+
 use backup::history::{
     self, BackupItems, HistoryItemFilter, HistoryReader, ItemChangeKind, ItemPair,
 };
@@ -13,7 +13,8 @@ use backup::progress::NoProgress;
 use backup::restore::RestoreItemSelection;
 use backup::source::AgentBackupAccess;
 use backup::store::{BackupInfo, BackupSelector, StoreError};
-use bundle::{Completeness, Item, ItemKey, ItemKind};
+use backup::timeline::{Selection, Timeline};
+use bundle::{BlobId, Completeness, Item, ItemKey, ItemKind, Piece};
 use proto::env::Env;
 use proto::v1::ListPointsRequest;
 use proto::v1::catalog_client::CatalogClient;
@@ -23,17 +24,17 @@ use serde_json::Value;
 use super::status::{HistoryEntry, Refusal, reference, timestamp};
 use crate::config::select::is_omitted_path;
 use crate::objects::namespace_owner::owner_of;
-use crate::selection_history::SelectionHistory;
-use crate::{CLUSTER_ITEM, ObjectName};
+
+use crate::{CLUSTER_ITEM, ObjectName, TIMELINE_RULES};
 
 /// Limits on the backups that one search reads, on the states that it keeps and on those that it shows.
 const BACKUPS_MAX: usize = 3000;
 const STATES_MAX: usize = 100;
 const ENTRIES_MAX: usize = 20;
-/// The number of backups that the search for a deletion reads at a time, and a limit on the items that
+/// The number of backups that the search for a deletion reads at a time, and a limit on the changes that
 /// it keeps.
 const BATCH: usize = 200;
-const ITEMS_MAX: usize = 1_000_000;
+const CHANGES_MAX: usize = 50_000;
 /// Maximum number of objects that an entry names.
 const NAMES_MAX: usize = 5;
 
@@ -99,52 +100,40 @@ impl NamespaceBackups<'_> {
         })
     }
 
-    /// Reads the open backups up to `last`, as far back as they matter for a deletion. Also returns the
-    /// time of the earliest backup that an earlier request of this namespace can have used.
+    /// Reads the timeline of the open backups from `last` back to `since`. Also returns the time of the earliest
+    /// backup that an earlier request of this namespace can have used.
     pub(super) async fn timeline(
         &self,
-        last: &OpenedBackup,
-        mut found: SelectionHistory,
-    ) -> Result<(SelectionHistory, LogTime), BackupReadError> {
-        let (reader, backups) = (HistoryReader::of(last), self.list(last.info()).await?);
-        let (selected, own) = (found.wanted(), self.own_objects());
-        let wanted = self.with_identity(Arc::new(move |item| own(item) && selected(item)));
+        (last, since): (&OpenedBackup, LogTime),
+        selection: &Selection,
+    ) -> Result<(Timeline, LogTime), BackupReadError> {
+        let (reader, backups) = (HistoryReader::of(last), self.list(last.info(), since).await?);
+        let (tracked, own) = (selection.tracked(&TIMELINE_RULES), self.own_objects());
+        let wanted = self.with_identity(Arc::new(move |item| own(item) && tracked(item)));
+        let mut timeline = Timeline::new(wanted.clone(), &TIMELINE_RULES);
         let (mut earliest, mut is_whole) = (last.info().committed_ms, backups.len() < BACKUPS_MAX);
         for batch in backups.chunks(BATCH) {
-            let read = history::search(
-                &reader,
-                batch,
-                (&wanted, history::SearchDepth::Beginning),
-                &NoProgress,
-            )
-            .await?;
+            let read = history::search(&reader, batch, (&wanted, history::SearchDepth::Beginning), &NoProgress).await?;
             // The keys of a cluster that was enrolled again may not decrypt them.
             is_whole &= read.unread.is_empty();
-            found.unread.extend(read.unread);
+            timeline.unreadable.extend(read.unread.iter().map(|it| it.0));
             let closures = self.closures(last, &read.seen, Some(&backups)).await?;
             for (view, closure) in read.seen.into_iter().zip(closures) {
                 if closure != Some(Closure::Unavailable) {
                     earliest = view.info.committed_ms;
                 }
                 // A backup without the namespace shows its deletion.
-                let is_gone = self.is_complete(&view)
-                    && view.items.iter().all(|item| item.key.path == CLUSTER_ITEM);
+                let is_gone = self.is_complete(&view) && view.items.iter().all(|item| item.key.path == CLUSTER_ITEM);
                 if closure.is_none() || closure == Some(Closure::Unavailable) && is_gone {
-                    found.push(&reader, view).await?;
+                    timeline.add_older(view);
                 }
             }
-            let distinct = found
-                .states
-                .iter()
-                .flat_map(|it| it.chunk_by(|a, b| Arc::ptr_eq(&a.contents, &b.contents)));
-            if distinct.map(|same| same[0].contents.items.len()).sum::<usize>() > ITEMS_MAX
-                || found.is_settled(&last_good_backup(&found.states, true))
-            {
+            if timeline.steps.iter().map(|it| it.pairs.len()).sum::<usize>() > CHANGES_MAX {
                 is_whole = false;
                 break;
             }
         }
-        Ok((found, if is_whole { earliest } else { LogTime::from_millis(0) }))
+        Ok((timeline, if is_whole { earliest } else { LogTime::default() }))
     }
 
     /// Lists the open backups up to `last` in which `selected` objects changed, newest first.
@@ -156,8 +145,8 @@ impl NamespaceBackups<'_> {
     ) -> Result<Vec<HistoryEntry>, BackupReadError> {
         let own = self.own_objects();
         let selected: HistoryItemFilter = Arc::new(move |item| own(item) && selected(item));
-        let backups = self.list(last.info()).await?;
-        // The oldest backup of each series that has the same objects, owner and completeness.
+        let backups = self.list(last.info(), LogTime::default()).await?;
+// The oldest backup of each series that has the same objects, owner and completeness.
         let mut states: Vec<BackupItems> = Vec::new();
         let see = |view: BackupItems| {
             states.pop_if(|newer| {
@@ -178,7 +167,7 @@ impl NamespaceBackups<'_> {
         let mut versions = HashMap::new();
         for state in states.iter().filter(|_| by_content.needs_content()) {
             versions
-                .extend(state.items.iter().map(|item| (content_hash(item), (&state.info, item))));
+                .extend(state.items.iter().map(|item| (content_id(item), (&state.info, item))));
         }
         let versions = Vec::from_iter(versions.into_values());
         let matches = reader.map_contents(&versions, |it| by_content.matches_content(it)).await?;
@@ -217,7 +206,7 @@ impl NamespaceBackups<'_> {
         {
             let backups = match backups {
                 Some(backups) => backups,
-                None => &self.list(oldest).await?,
+                None => &self.list(oldest, LogTime::default()).await?,
             };
             let is_complete = |info: &&BackupInfo| {
                 let mut source_statuses = info.proofs.iter();
@@ -231,7 +220,7 @@ impl NamespaceBackups<'_> {
         }
         let (mut closures, mut known) = (Vec::new(), HashMap::new());
         for view in views.iter().chain(&earlier).rev() {
-            let identity = self.identity_keys().map(|key| view.items.get(&key).map(content_hash));
+            let identity = self.identity_keys().map(|key| view.items.get(&key).map(content_id));
             let closure = match known.get(&identity) {
                 Some(closure) => *closure,
                 None => self.closure(&reader, view).await?,
@@ -293,10 +282,10 @@ impl NamespaceBackups<'_> {
         })
     }
 
-    /// Lists the backups up to `last`, newest first.
-    async fn list(&self, last: &BackupInfo) -> Result<Vec<BackupInfo>, StoreError> {
+    /// Lists the backups from `last` back to the first one before `since`.
+    async fn list(&self, last: &BackupInfo, since: LogTime) -> Result<Vec<BackupInfo>, StoreError> {
         let (cluster_name, until_ms) = (last.cluster_name.clone(), last.committed_ms.as_millis());
-        let mut request = ListPointsRequest { cluster_name, until_ms, ..Default::default() };
+        let mut request = ListPointsRequest { cluster_name, until_ms, back_to_ms: since.as_millis(), ..Default::default() };
         let mut backups = Vec::new();
         loop {
             let page = self.access.client.call("listing backups", |channel| {
@@ -318,8 +307,16 @@ impl NamespaceBackups<'_> {
     }
 }
 
-fn changes(
-    older: &BackupItems,
+/// Identifies the content of an object.
+fn content_id(item: &Item) -> Vec<BlobId> {
+    let id = |piece: &Piece| match piece {
+        Piece::Blob { id, .. } => Some(*id),
+        Piece::Hole { .. } => None,
+    };
+    item.content.iter().filter_map(id).collect()
+}
+
+fn changes(older: &BackupItems,
     newer: &BackupItems,
     wanted: &dyn Fn(&Item) -> bool,
 ) -> Vec<ItemPair> {

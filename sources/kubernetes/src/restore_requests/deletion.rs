@@ -1,88 +1,98 @@
-//! Chooses the backup for `at: before-deletion` as the CLI does, and explains it. Performs no I/O.
+//! Words the timeline's answers for a request. It runs without confirmation, so a real choice is a refusal.
 
-use backup::history::last_good::{TimelineChoice, earlier_deletions, is_known, last_good_backup};
-use proto_types::{Code, Sequence, count};
+use backup::opened::BackupReadError;
+use backup::timeline::{Basis, GAP_MILLIS_DEFAULT, LostItems, Selection};
+use proto_types::{Code, LogTime, Sequence, count};
 
 use super::selection::NOT_IN_BACKUP;
-use super::status::{Refusal, timestamp};
-use crate::selection_history::SelectionHistory;
+use super::status::{Refusal, reference, timestamp};
 
 /// Returns the backup before the deletion of a selection. `notes` receives the reason for the choice,
 /// and the reasons to prefer another backup.
-pub(super) fn before_deletion(
-    history: &SelectionHistory,
+pub(super) async fn before_deletion(
+    lost: &LostItems<'_>,
+    selection: &Selection,
     notes: &mut Vec<String>,
-) -> Result<Sequence, Refusal> {
-    let (backups, choice) = (&history.backups, last_good_backup(&history.states, true));
-    let (reason, message) = match choice {
-        // A request runs without confirmation, so an ambiguous choice is refused.
-        TimelineChoice::Deleted { index, part, deletion, .. }
-            if let Some(later) = history.later_accident(&choice) =>
-        {
-            let message = format!(
-                "The last deletion of {} was backed up at {}. The objects were recreated, and then \
-                 changed or deleted again by {}. In a new request, replace `at` with `backup: {}` for the state before \
-                 that latest change, or with `backup: {}` for the state before the deletion. The status.history of \
-                 a dry run lists the other versions.",
-                history.label(part),
-                timestamp(backups[deletion.after].committed_ms),
-                timestamp(backups[later - 1].committed_ms),
-                backups[later].id(),
-                backups[index].id()
-            );
-            ("Ambiguous", message)
-        }
-        TimelineChoice::Deleted { index, part, deletion, .. } => {
-            let (label, chosen) = (history.label(part), &backups[index]);
-            let time = timestamp(backups[deletion.after].committed_ms);
-            notes.push(format!(
-                "the deletion of {label} was backed up at {time}, and the backup before it is {} of {}", chosen.id(), timestamp(chosen.committed_ms)
-            ));
-            notes.extend(earlier_deletions(&history.states[part], deletion).first().map(|it| {
-                let earlier = backups[it.before].id();
-                format!("an earlier deletion was never undone. For that version, restore {earlier} instead")
-            }));
-            notes.extend(history.caveat(&choice, chosen.sequence.get()));
-            let unread = history.unread.iter().filter(|it| it.0 > chosen.sequence).count() as u64;
-            notes.extend(
-                (unread > 0)
-                    .then(|| format!("{} could not be checked", count(unread, "later backup"))),
-            );
-            return Ok(chosen.sequence);
-        }
-        TimelineChoice::NeverExisted => {
-            let part = history.states.iter().position(|states| !is_known(states));
-            let oldest =
-                history.states[0].iter().rposition(|it| !it.contents.namespaces.is_empty());
-            let since = oldest.map(|it| format!(" since {}", timestamp(backups[it].committed_ms)));
-            let message = format!(
-                "None of the backups that are available to this namespace{} has {}. Check the spec. A cluster \
-                 admin can search the others, such as those from before the opt-in or a rebuild of the cluster.",
-                since.unwrap_or_default(),
-                history.label(part.unwrap_or_default())
-            );
-            (NOT_IN_BACKUP, message)
-        }
-        TimelineChoice::NeverTogether => {
-            let message = "No backup has all selected objects before their deletion. Restore them in separate requests.";
-            (NOT_IN_BACKUP, message.to_owned())
-        }
-        TimelineChoice::NotDeleted { largest: Some(removal), .. } => {
-            let message = format!(
+) -> Result<Result<Sequence, Refusal>, BackupReadError> {
+    let (histories, timeline) = (&lost.histories, lost.histories.timeline);
+    let id = |place: usize| timeline.backups[place].info.id();
+    let refuse = |reason, message| Ok(Err(Refusal::new(reason, Code::NothingMatches, message)));
+    let items = || histories.runs.values().flatten().map(|it| it.item);
+    if let Some(part) = selection.parts.iter().find(|part| !items().any(|it| part.matches_name(it) && lost.is_selected(it))) {
+        let namespace = histories.runs.values().find(|it| backup::timeline::namespace_name(it[0].item).is_some());
+        let since = namespace.and_then(|it| it.last()).map(|it| format!(" since {}", timestamp(timeline.time(it.first))));
+        let message = format!(
+            "None of the backups that are available to this namespace{} has {}. Check the spec. A cluster \
+             admin can search the others, such as those from before the opt-in or a rebuild of the cluster.",
+            since.unwrap_or_default(),
+            part.label
+        );
+        return refuse(NOT_IN_BACKUP, message);
+    }
+    let Some((place, found)) = lost.before_deletion().await?.and_then(|it| Some((it.place?, it))) else {
+        let events = histories.events(lost.deletions().filter(|it| !it.is_back()));
+        let message = match events.first().and_then(|it| Some((it.before(timeline)?, it.items().len()))) {
+            Some((place, number)) => format!(
                 "No deletion of at least half of the selection remains to be reversed. {} has {} that the latest backup \
                  lacks or has only recreated. Name the deleted objects in spec.include, or an uninstalled release in \
                  spec.helmRelease. The status.history of a dry run lists them, and their versions for spec.backup.",
-                backups[removal.before].id(),
-                count(removal.lost as u64, "selected object")
-            );
-            ("NoDeletion", message)
-        }
-        TimelineChoice::NotDeleted { .. } => {
-            let message = "No backup shows a deletion of the selected objects that has not been reversed. An object \
-                that is deleted and recreated within seconds appears as changed. To revert a change, choose a \
-                backup from the status.history of a dry run, and set spec.backup.";
-            ("NoDeletion", message.to_owned())
-        }
+                id(place),
+                count(number as u64, "selected object")
+            ),
+            None => "No backup shows a deletion of the selected objects that has not been reversed. An object \
+                     that is deleted and recreated within seconds appears as changed. To revert a change, choose a \
+                     backup from the status.history of a dry run, and set spec.backup."
+                .to_owned(),
+        };
+        return refuse("NoDeletion", message);
     };
-    Err(Refusal::new(reason, Code::NothingMatches, message))
+    let (label, time) = (&selection.parts[found.part].label, timestamp(found.event.until));
+    if let Some(later) = histories.later_loss(&found.event, &lost.versions) {
+        let message = format!(
+            "The last deletion of {label} was backed up at {time}. The objects were recreated, and then \
+             changed or deleted again by {}. In a new request, replace `at` with `backup: {}` for the state before \
+             that latest change, or with `backup: {}` for the state before the deletion. The status.history of \
+             a dry run lists the other versions.",
+            timestamp(timeline.time(later.shown)),
+            id(later.shown + 1),
+            id(place)
+        );
+        return refuse("Ambiguous", message);
+    }
+    notes.push(format!(
+        "the deletion of {label} was backed up at {time}, and the backup before it is {} of {}",
+        id(place),
+        timestamp(timeline.time(place))
+    ));
+    notes.extend(found.others.iter().find_map(|it| it.before(timeline)).map(|it| {
+        format!("another deletion was never undone. For the versions from before it, restore {} instead", id(it))
+    }));
+    let sequence = timeline.backups[place].info.sequence;
+    let unread = timeline.unreadable.iter().filter(|it| **it > sequence).count() as u64;
+    notes.extend((unread > 0).then(|| format!("{} could not be checked", count(unread, "later backup"))));
+    Ok(Ok(sequence))
+}
+
+/// Compares a backup that was selected by `time` with the next reading. Returns how sure the choice is and a
+/// sentence, if the reading has another version of an object.
+pub(super) async fn other_version(
+    lost: &LostItems<'_>,
+    (sequence, source): (Sequence, &str),
+    time: LogTime,
+) -> Result<Option<(Basis, String)>, BackupReadError> {
+    let timeline = lost.histories.timeline;
+    let Some(gap) = timeline.place_of(sequence).and_then(|it| timeline.gap_after(it, source, &[])) else {
+        return Ok(None);
+    };
+    let others = lost.other_versions(&gap, &|_| true).await?;
+    let basis = gap.basis(time, !others.is_empty(), GAP_MILLIS_DEFAULT);
+    let [before, after] = [gap.before, gap.after].map(|at| timeline.backups[at].info.id());
+    Ok(others.first().filter(|_| basis != Basis::Exact).map(|item| {
+        let (from, until, name) = (timestamp(gap.from), timestamp(gap.until), reference(&item.key.path));
+        let text = format!(
+            "{name} changed at an unknown time between {from} and {until}. In a new request, replace `at` with \
+             `backup: {before}` for the earlier state, or with `backup: {after}` for the later one"
+        );
+        (basis, text)
+    }))
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use backup::history::items::find;
-use backup::history::last_good::LossSpans;
+use backup::history::{BackupItems, HistoryReader};
 use backup::opened::OpenedBackup;
 use backup::progress::NoProgress;
 use backup::restore::{
@@ -14,6 +14,7 @@ use backup::restore::{
 };
 use backup::source::{AgentBackupAccess, GuardHost};
 use backup::store::BackupSelector;
+use backup::timeline::{BackupMetadata, Basis, ItemHistories, LostItems};
 use proto::ApiError;
 use proto::env::{BoxFuture, Env};
 use proto::v1::audit_client::AuditClient;
@@ -26,19 +27,19 @@ use tokio_util::sync::CancellationToken;
 
 use super::advice::{Team, admin_step};
 use super::backups::NamespaceBackups;
-use super::deletion::before_deletion;
+use super::deletion::{before_deletion, other_version};
 use super::ledger::{LedgerEntry, LedgerFile};
 use super::resource::{RequestKey, RestoreSpec, is_open};
 use super::selection::{NOT_IN_BACKUP, RequestSelection};
-use super::status::{Refusal, RestoreStatus};
+use super::status::{Refusal, RestoreStatus, reference};
 use super::{ACCOUNT, QUEUE_POLL_INTERVAL};
 use crate::api::RequestDescription;
 use crate::backup::mirror::ClusterMirror;
 use crate::objects::json_fields::text;
 use crate::objects::namespace_owner::{OWNER_ANNOTATION, owner_of};
 use crate::restore::{PlannedObject, plan_in_namespace};
-use crate::selection_history::SelectionHistory;
-use crate::{ApiFailure, KubeApi, KubeConnection, ServedKinds, is_marked_terminating};
+
+use crate::{ApiFailure, KubeApi, KubeConnection, ServedKinds, TIMELINE_RULES};
 
 const TIMEOUT: Duration = Duration::from_secs(600);
 /// How often, and at which interval, to check whether the objects to overwrite are backed up.
@@ -201,23 +202,29 @@ impl RequestJob<'_> {
             Some(BackupSelector::Newest) => selection.resolve(&last).await.err(),
             _ => None,
         };
+        let parts = selection.parts(&backups.own_objects());
         if spec.backup.is_some() && missing.is_none() {
             status.set_backup(last.info());
             let since = last.info().committed_ms;
+            if let Some(BackupSelector::At(time)) = spec.backup
+                && let Ok(newest) = backups.open(BackupSelector::Newest).await?
+            {
+                let (reader, (timeline, _)) = (HistoryReader::of(&newest), backups.timeline((&newest, since), &parts).await?);
+                let lost = LostItems::find(&reader, ItemHistories::new(&timeline), &parts).await?;
+                match other_version(&lost, (last.info().sequence, &self.context.source), time).await? {
+                    Some((Basis::Gap, text)) if spec.expires.is_some() => {
+                        return Err(Refusal::new("Ambiguous", Code::ChoiceNeeded, text + "."));
+                    }
+                    other => status.choice_notes.extend(other.map(|it| it.1)),
+                }
+            }
             return Ok((last, selection, since));
         }
-        let mut findings = self.context.host.list_open_findings().await?;
-        findings.retain(|it| it.subject == self.context.source);
-        let history = SelectionHistory::new(
-            selection.parts(&backups.own_objects()),
-            LossSpans::of(&findings),
-            is_marked_terminating,
-        );
-        let (history, since) = backups.timeline(&last, history).await?;
-        let found = before_deletion(&history, &mut status.choice_notes);
-        let sequence =
-            found.map_err(|it| missing.filter(|_| it.reason != NOT_IN_BACKUP).unwrap_or(it))?;
-        drop((last, history));
+        let (timeline, since) = backups.timeline((&last, LogTime::default()), &parts).await?;
+        let reader = HistoryReader::of(&last);
+        let lost = LostItems::find(&reader, ItemHistories::new(&timeline), &parts).await?;
+        let found = before_deletion(&lost, &parts, &mut status.choice_notes).await?;
+        let sequence = found.map_err(|it| missing.filter(|_| it.reason != NOT_IN_BACKUP).unwrap_or(it))?;
         let backup = backups.open(BackupSelector::Sequence(sequence)).await??;
         status.set_backup(backup.info());
         Ok((backup, selection, since))
@@ -342,6 +349,12 @@ impl RequestJob<'_> {
             status.set_plan(part, output.report.as_ref());
             terminating += part.skipped_terminating().len() as u64;
         }
+        let own = BackupItems::of(backup, &backup::history::everything());
+        let readings = BackupMetadata::of(&own, &TIMELINE_RULES);
+        let planned = outcome.plan.parts().flat_map(|part| part.planned()).filter(|it| it.action != RestoreAction::Skip);
+        let key = |path: &[u8]| bundle::ItemKey { source: self.context.source.clone(), path: path.to_vec() };
+        let mut items = planned.filter_map(|it| own.items.get(&key(it.path)));
+        let carried = items.find(|it| readings.is_unread(it)).map(|it| reference(&it.key.path));
         let message = match outcome.verdict {
             RestoreVerdict::ItemsFailed { .. } => {
                 let failed = count(status.counts.map_or(0, |it| it.failed), "object");
@@ -356,6 +369,10 @@ impl RequestJob<'_> {
                 "Skipped {} that the backup shows as being deleted. To restore such an object, name it in `include`, \
                  or select an earlier backup.",
                 count(terminating, "object")
+            ),
+            _ if let Some(path) = carried => format!(
+                "The restored objects may be outdated, because the agent could not read them for this backup, and \
+                 kept earlier versions. For example: {path}."
             ),
             RestoreVerdict::AllSkipped { .. } => {
                 format!("Every object was skipped.{}", status.example("Skip"))

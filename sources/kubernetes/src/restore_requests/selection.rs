@@ -7,13 +7,14 @@ use backup::history::HistoryItemFilter;
 use backup::opened::OpenedBackup;
 use backup::patterns::{Patterns, escaped};
 use backup::restore::{RestoreFilter, RestoreItemSelection, RestorePlan};
+use backup::timeline::{Selection, SelectionPart};
 use bundle::Item;
 use proto_types::Code;
 
 use super::resource::RestoreSpec;
 use super::status::{Refusal, reference};
 use crate::restore::{ObjectReference, join_names};
-use crate::selection_history::SelectionPart;
+
 use crate::{KindCatalog, ObjectFilter, ObjectName};
 
 pub(super) const NOT_IN_BACKUP: &str = "NotInBackup";
@@ -79,22 +80,19 @@ impl<'a> RequestSelection<'a> {
     }
 
     /// Returns the parts that can be deleted separately, limited to the items in `scope`.
-    pub(super) fn parts(&self, scope: &HistoryItemFilter) -> Vec<SelectionPart> {
-        let RestoreSpec { include, exclude, labels, helm_release, .. } = self.spec;
+    pub(super) fn parts(&self, scope: &HistoryItemFilter) -> Selection {
+let RestoreSpec { include, helm_release, .. } = self.spec;
         let part = |label: String, include: &[String]| {
             let (scope, by_name) = (scope.clone(), self.by_name(include));
-            let needs_record = helm_release.is_some()
-                && include.is_empty()
-                && exclude.is_empty()
-                && labels.is_empty();
             let names = Arc::new(move |item: &Item| scope(item) && by_name(item));
-            SelectionPart { label, choice: self.by_content.clone(), names, needs_record }
+            SelectionPart { label, choice: self.by_content.clone(), names }
         };
-        match (&include[..], helm_release) {
+        let parts = match (&include[..], helm_release) {
             ([], None) => vec![part("the selection".to_owned(), &[])],
             ([], Some(name)) => vec![part(format!("the Helm release {name}"), &[])],
             _ => include.chunks(1).map(|entry| part(entry[0].clone(), entry)).collect(),
-        }
+};
+Selection { parts, is_explicit: !include.is_empty() }
     }
 
     /// Selects the objects in a backup. Fails if a field or an entry matches nothing.
@@ -127,7 +125,7 @@ impl<'a> RequestSelection<'a> {
         let narrowed = indexes.is_some() || !self.spec.exclude.is_empty();
         let place =
             if narrowed { "that matches the rest of the spec" } else { "in this namespace" };
-        for part in self.parts(&backup::history::everything()) {
+        for part in self.parts(&backup::history::everything()).parts {
             if !selected.iter().any(|item| part.matches_name(item)) {
                 let what = if self.spec.include.is_empty() {
                     "object".to_owned()
