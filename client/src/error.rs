@@ -225,6 +225,10 @@ choices: None,
         self.writes.as_deref()
     }
 
+    pub(crate) fn with_code(self, code: Code) -> Self {
+        Self { inner: self.inner.wrapped(code, self.cli_message()), ..self }
+    }
+
     /// Prefixes the message with the operation that failed.
     #[must_use]
     pub fn during(self, what: &str) -> Self {

@@ -6,7 +6,8 @@ use std::collections::HashSet;
 use bundle::{Item, ItemKey, ItemKind};
 use proto_types::LogTime;
 
-use super::{Aftermath, ItemHistories, LostVersion, Timeline, run_at};
+use super::{Aftermath, ItemHistories, LostVersion, Timeline, TimelineStep, run_at};
+use crate::history::{ItemChangeKind, ItemPair};
 use crate::items::secret_objects::helm_revision;
 use crate::source::loss::{Comparison, ObjectRole};
 use crate::source::loss_scope::NAMESPACE_KIND;
@@ -40,7 +41,7 @@ impl Timeline {
 /// other closely.
 #[derive(Debug, Clone)]
 pub struct Event<'t> {
-    /// The deleted versions, oldest first. Never empty.
+    /// The deleted versions, oldest first, one of each item. Never empty.
     pub versions: Vec<LostVersion<'t>>,
     pub namespace: Option<&'t Item>,
     /// The period in which the backups that show the event were committed. That of a namespace depends only
@@ -50,20 +51,41 @@ pub struct Event<'t> {
 }
 
 impl<'t> Event<'t> {
-    /// Returns the items, each once.
     pub fn items(&self) -> Vec<&'t Item> {
-        let mut seen = HashSet::new();
-        self.versions.iter().map(|it| it.item).filter(|it| seen.insert(&it.key)).collect()
+        self.versions.iter().map(|it| it.item).collect()
     }
 
-    /// Returns the last backup before the event, unless it began before the oldest one.
+    /// Returns the last backup with all versions of the event, unless it began before the oldest one.
+    pub fn start(&self, timeline: &Timeline) -> Option<usize> {
+        self.last_backup(timeline, usize::MAX)
+    }
+
+    /// Like [`Self::start`], but it does not go back past a backup that has more edits than deletions.
     pub fn before(&self, timeline: &Timeline) -> Option<usize> {
+        let (first, last) = (&self.versions[0], &self.versions[self.versions.len() - 1]);
+        let is_related = |pair: &&ItemPair| match self.namespace {
+            Some(namespace) => timeline.is_in_namespace(&pair.item, namespace),
+            None => (&pair.item.key.source, pair.item.kind) == (&last.item.key.source, last.item.kind),
+        };
+        let is_edit = |step: &&TimelineStep| {
+            let pairs = step.pairs.iter().filter(|it| !it.item.key.path.is_empty()).filter(is_related);
+            let is_removal = |it: &&ItemPair| it.change == ItemChangeKind::Deleted || (timeline.rules.is_deleted)(&it.item);
+            let removals = pairs.clone().filter(is_removal).count();
+            pairs.count() >= (2 * removals).max(1)
+        };
+        let steps = &timeline.steps[timeline.steps.partition_point(|it| it.newer <= last.shown)..];
+        let edit = steps.iter().take_while(|it| it.newer <= first.shown).find(is_edit);
+        self.last_backup(timeline, edit.map_or(usize::MAX, |it| it.newer))
+    }
+
+    /// Returns the last backup before the deletions that follow the backup `after`.
+    fn last_backup(&self, timeline: &Timeline, after: usize) -> Option<usize> {
         let place = |it: &LostVersion<'_>| {
             let place = *it.places.as_ref()?.start();
             let is_stale = self.since.millis_since(timeline.time(place - 1)) > SPOILED_MILLIS;
             Some(if it.precedes_spoiling && is_stale { it.shown + 1 } else { place })
         };
-        self.versions.iter().filter_map(place).max()
+        self.versions.iter().filter(|it| it.shown < after).filter_map(place).max()
     }
 
     /// Returns whether a namespace, a CRD or several items are still missing after the event.
@@ -109,24 +131,44 @@ impl<'t> ItemHistories<'t> {
         let mut rest = Vec::from_iter(versions.into_iter().filter(is_deletion).cloned());
         rest.sort_by_key(|it| (&it.item.key.source, Reverse(it.shown)));
         let namespaces = rest.iter().filter(|it| namespace_name(it.item).is_some());
-        let mut events = Vec::new();
-        for (namespace, until) in Vec::from_iter(namespaces.map(|it| (it.item, time(it)))) {
-            let since = until.minus_millis(PAUSE_MILLIS);
-            let is_inside = |it: &mut LostVersion<'_>| {
-                (since..=until).contains(&time(it)) && self.timeline.is_in_namespace(it.item, namespace)
+        let mut events: Vec<Event<'t>> = Vec::new();
+        for (namespace, shown) in Vec::from_iter(namespaces.map(|it| (it.item, it.shown))) {
+            let until = self.timeline.time(shown);
+            let earlier = events.iter().rfind(|it| it.namespace.is_some_and(|it| it.key == namespace.key));
+            let earliest = earlier.map(|it| LogTime::from_millis(it.until.as_millis() + 1).min(until));
+            let since = until.minus_millis(PAUSE_MILLIS).max(earliest.unwrap_or_default());
+            // If an item was deleted twice, only its last deletion belongs to that of the namespace.
+            let mut keys = HashSet::new();
+            let is_inside = |it: &mut LostVersion<'t>| {
+                it.shown >= shown && time(it) >= since && self.timeline.is_in_namespace(it.item, namespace) && keys.insert(&it.item.key)
             };
-            let versions = Vec::from_iter(rest.extract_if(.., is_inside));
+            rest.reverse();
+            let mut versions = Vec::from_iter(rest.extract_if(.., is_inside));
+            rest.reverse();
+            versions.reverse();
             events.push(Event { versions, namespace: Some(namespace), since, until });
         }
-        let is_close = |a: &LostVersion<'_>, b: &LostVersion<'_>| {
-            a.item.key.source == b.item.key.source && time(b).millis_since(time(a)) <= PAUSE_MILLIS
-        };
-        events.extend(rest.chunk_by(is_close).map(|versions| Event {
-            versions: versions.to_vec(),
-            namespace: None,
-            since: time(&versions[0]),
-            until: time(&versions[versions.len() - 1]),
-        }));
+        // A second deletion of an item starts another event.
+        let mut keys = HashSet::<&ItemKey>::new();
+        for versions in rest.chunk_by(|a, b| (&a.item.key.source, a.shown) == (&b.item.key.source, b.shown)) {
+            let (source, until) = (&versions[0].item.key.source, time(&versions[0]));
+            match events.last_mut().filter(|it| {
+                it.namespace.is_none()
+                    && it.versions[0].item.key.source == *source
+                    && until.millis_since(it.until) <= PAUSE_MILLIS
+                    && !versions.iter().any(|it| keys.contains(&it.item.key))
+            }) {
+                Some(event) => {
+                    event.versions.extend_from_slice(versions);
+                    event.until = until;
+                }
+                None => {
+                    keys.clear();
+                    events.push(Event { versions: versions.to_vec(), namespace: None, since: until, until });
+                }
+            }
+            keys.extend(versions.iter().map(|it| &it.item.key));
+        }
         events.sort_by_key(|it| Reverse((it.until, it.namespace.is_some())));
         events
     }
@@ -169,7 +211,7 @@ impl<'t> ItemHistories<'t> {
             let kept = place.and_then(|place| run_at(&self.runs[&it.item.key], place));
             !it.is_back() && !kept.is_some_and(|run| timeline.is_live(run) && run.item.same_value(it.item))
         };
-        open.retain(|it| it.until != event.until && it.versions.iter().any(is_lacking));
+        open.retain(|it| it.start(timeline) != place && it.versions.iter().any(is_lacking));
         open.sort_by_key(|it| Reverse(it.until));
         Some(BeforeDeletion { place, event, part, others: open })
     }

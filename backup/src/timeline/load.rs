@@ -184,7 +184,7 @@ impl<'t> LostItems<'t> {
     pub async fn other_versions(
         &self,
         gap: &Gap,
-        wanted: &dyn Fn(&Item) -> bool,
+        wanted: &(dyn Fn(&Item) -> bool + Sync),
     ) -> Result<Vec<&'t Item>> {
         let timeline = self.histories.timeline;
         let mut versions = timeline.other_versions(gap, &|it| wanted(it) && self.is_selected(it));

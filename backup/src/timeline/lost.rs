@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::RangeInclusive;
 
-use bundle::{Item, ItemKey};
+use bundle::{BlobId, Item, ItemKey, ItemKind, Piece};
 
 use super::{ItemVersionRun, Reason, Timeline};
 use crate::history::ItemChangeKind;
@@ -239,18 +239,17 @@ impl<'t> ItemHistories<'t> {
             // The versions of the item since it last appeared, newest first.
             let is_present = lifetimes.last().is_some_and(|it| it.deleted.is_none());
             let since = lifetimes.iter().rev().find_map(|it| it.deleted).unwrap_or(usize::MAX);
-            let present =
-                || runs.iter().filter(move |run| is_present && run.first < since && is_live(run));
-            let lost = |run: &ItemVersionRun<'t>, shown: usize| {
-                let mut later =
-                    present().filter(|it| it.first <= shown).map(|it| it.item.same_value(run.item));
-                let aftermath = match later.next() {
-                    None => Aftermath::Missing,
-                    Some(true) => Aftermath::Same,
-                    Some(false) if later.any(|is_same| is_same) => Aftermath::Edited,
-                    Some(false) => Aftermath::Different,
-                };
-                // The backup that shows a secret as soft-deleted also has its last value.
+            let present = Vec::from_iter(runs.iter().filter(|run| is_present && run.first < since && is_live(run)));
+        // The newest run with each value, so that an item with many versions needs no quadratic search.
+        let newest = HashMap::<_, _>::from_iter(present.iter().rev().map(|it| (value_id(it.item), it.first)));
+        let lost = |run: &ItemVersionRun<'t>, shown: usize| {
+            let aftermath = match present.first().filter(|it| it.first <= shown) {
+                None => Aftermath::Missing,
+                Some(current) if current.item.same_value(run.item) => Aftermath::Same,
+                Some(_) if newest.get(&value_id(run.item)).is_some_and(|it| *it <= shown) => Aftermath::Edited,
+                Some(_) => Aftermath::Different,
+            };
+            // The backup that shows a secret as soft-deleted also has its last value.
                 let is_soft_deleted = run_at(listed, shown).is_some_and(|it| timeline.is_terminating(it));
                 let is_known = is_live(run)
                     && (is_soft_deleted || self.timeline.undecrypted_after(run).is_none());
@@ -265,7 +264,7 @@ impl<'t> ItemHistories<'t> {
                     gone: None,
                     successor: None,
                     aftermath,
-                    current: present().next().map(|it| (it.last, it.item)),
+                    current: present.first().map(|it| (it.last, it.item)),
                     precedes_spoiling: false,
                 }
             };
@@ -287,6 +286,18 @@ impl<'t> ItemHistories<'t> {
             all.sort_by_key(|it| std::cmp::Reverse(it.shown));
 all
     }
+}
+
+/// Returns an ID that is equal for versions with the same value.
+fn value_id(item: &Item) -> (Vec<BlobId>, Vec<&[u8]>) {
+    let id = |piece: &Piece| match piece {
+        Piece::Blob { id, .. } => Some(*id),
+        Piece::Hole { .. } => None,
+    };
+    // A record is described by its attributes.
+    let attributes = item.xattrs.iter().filter(|_| item.kind == ItemKind::Record).map(|it| &it.value[..]);
+    let value = item.record_value().map_or_else(|| attributes.chain([&item.link_target[..]]).collect(), |it| vec![it]);
+    (item.content.iter().filter_map(id).collect(), value)
 }
 
 /// Assigns the versions to as few backups as possible. Returns the newest backup first.

@@ -288,7 +288,8 @@ async fn compare_with_next_readings(
         }
     }
     choices.insert(0, context.backup_choice(ChoiceReason::Gap, info, "from before the requested time"));
-    choices.dedup_by(|a, b| a.point == b.point);
+    choices[1..].sort_by(|a, b| a.description.cmp(&b.description));
+choices.dedup_by(|a, b| a.point == b.point);
     Ok((!problems.is_empty()).then(|| Stop { problem: problems.join(". "), choices }))
 }
 

@@ -111,7 +111,11 @@ impl RestoreContext<'_> {
                 args.extend(target.into_iter().skip(skipped));
             }
             let description = describe_event(timeline, event, self.session.time_zone());
-            Some(Choice::new(ChoiceReason::Deletion, before, &description, self.window_command(args)))
+            let mut command = self.window_command(args);
+            if request.is_target_implied && item.kind != bundle::ItemKind::Object {
+                command = command.without("--kubeconfig").without("--context").without_switch("--wait");
+            }
+            Some(Choice::new(ChoiceReason::Deletion, before, &description, command))
         };
         events.iter().filter_map(choice).collect()
     }

@@ -8,7 +8,7 @@ use backup::items::content_query::FieldMatch;
 use backup::text::stored_text;
 use backup::timeline::{
     Event, ItemHistories, ItemRuns, ItemVersionRun, Lifetime, LostVersion, RestoreCandidate,
-    RestoreCandidateIndex, Timeline,
+    RestoreCandidateIndex, Timeline, namespace_name,
 };
 use bundle::{Item, ItemKey};
 use source_kubernetes::is_marked_terminating;
@@ -33,7 +33,8 @@ pub(super) struct Deletions<'t> {
 impl<'t> Deletions<'t> {
     pub(super) fn of(timeline: &'t Timeline) -> Self {
         let histories = ItemHistories::new(timeline);
-        let objects = histories.lost_versions(&|item| sources::kind_of_object(item).is_some());
+        let has_namespaces = histories.runs.values().flatten().any(|it| namespace_name(it.item).is_some() && !timeline.is_live(it));
+        let objects = histories.lost_versions(&|item| has_namespaces && sources::kind_of_object(item).is_some());
         let mut namespaces = histories.events(objects.iter().filter(|it| !histories.is_transient(it.item)));
         namespaces.retain(|it| it.namespace.is_some());
         Self { histories, namespaces }

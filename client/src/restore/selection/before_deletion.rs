@@ -108,9 +108,9 @@ pub async fn before_deletion(
             }));
             warnings.extend(found.others.iter().filter_map(|event| {
                 Some(format!(
-                    "this backup lacks versions from another deletion, which was never undone: {}. They are in {}",
+                    "this backup lacks versions from a deletion that was never undone: {}. They are in {}",
                     describe_event(&timeline, event, zone),
-                    id(event.before(&timeline)?)
+                    id(event.start(&timeline)?)
                 ))
             }));
             (place, format!("it precedes the deletion of {}", describe_event(&timeline, &found.event, zone)))

@@ -511,7 +511,11 @@ if let Some(oldest) = self
                 plain(&preview.to_string())
             );
         }
-        Error::new(Code::NothingMatches, plain(&message)).with_remedy(remedy)
+        let is_unread = |backup: &backup::timeline::BackupMetadata| {
+            backup.source_statuses.iter().any(|it| self.is_selected(&it.source) && !backup.was_read(&it.source))
+        };
+        let is_unknown = self.timeline.backups.first().is_some_and(is_unread) && self.window.until.is_none();
+        Error::new(if is_unknown { Code::Partial } else { Code::NothingMatches }, plain(&message)).with_remedy(remedy)
     }
 
     /// Chooses one version of each item, and the backups to take them from.

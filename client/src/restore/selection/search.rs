@@ -96,6 +96,23 @@ pub(crate) struct UnmatchedRestore<'a> {
 impl UnmatchedRestore<'_> {
     /// Extends the restore's error with where the item can be found.
     pub(crate) async fn explain(&self, error: Error) -> Error {
+        let (backup, context) = (ages::metadata(self.opened), self.context);
+        let sources = assign_sources(self.opened.manifest(), context.options.choice.sources.as_ref(), &context.request.targets);
+        let mut sources = Vec::from_iter(sources.into_iter().flatten());
+        sources.retain(|_| !self.opened.is_safety_file() && !self.opened.info().is_server_file());
+        let error = self.locate(error).await;
+        // Only a reading that would have listed the items proves that they did not exist.
+        let is_deleted = error.choices().iter().any(|it| it.args.iter().any(|word| word == "--deleted"));
+        if let Some(source) = sources.iter().find(|it| !is_deleted && backup.may_lack_items(it)) {
+            let unknown = format!("it is unknown whether the selection existed, because source {source} was not read fully");
+            return error.with_code(Code::Partial).during(&plain(&unknown));
+        }
+        let notes = sources.iter().filter_map(|it| ages::lag_note(&backup, it, context.session.time_zone()));
+        notes.for_each(|note| context.session.observer().warn(&plain(&note)));
+        error
+    }
+
+    async fn locate(&self, error: Error) -> Error {
         if let Some(previous) = self.before_undecrypted().await {
             return error.with_remedy(format!(
                 "the agent could not decrypt this backup, so an earlier one may have the last version. To \
@@ -168,18 +185,8 @@ impl UnmatchedRestore<'_> {
                     quoted(&plain(kind))
                 ));
         }
-        let (backup, request) = (ages::metadata(self.opened), &self.context.request);
-        let sources = assign_sources(self.opened.manifest(), self.context.options.choice.sources.as_ref(), &request.targets);
-        let sources = Vec::from_iter(sources.into_iter().flatten());
-        let read = sources.iter().map(|it| ages::describe(it, backup.reading(it), self.context.session));
-        let message = format!("{} ({})", error.cli_message(), Vec::from_iter(read).join(", "));
-        // Only a reading that would have listed the items proves that they did not exist.
-        if let Some(source) = sources.iter().find(|it| backup.may_lack_items(it)) {
-            let message = format!("{message}; it is unknown whether it existed, because source {source} was not read fully");
-            return Error::new(Code::Partial, plain(&message))
-                .with_remedy(format!("run `strongroom cluster show {cluster}` for the cause, and take another backup"));
-        }
-        let unknown = found.unknown.map(|it| format!(", but {it}")).unwrap_or_default();
+        let message = error.cli_message();
+let unknown = found.unknown.map(|it| format!(", but {it}")).unwrap_or_default();
         let message = format!("{message}; no other backup of {cluster} contains the selection{unknown}");
         Error::new(error.code(), plain(&message)).with_remedy(plain(&format!(
             "check the names, the namespace and the target. To search by name, run \

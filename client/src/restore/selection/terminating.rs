@@ -53,8 +53,8 @@ pub(crate) async fn error(
     let patterns = BTreeSet::from_iter(patterns);
     let failure = FailureReason::WasTerminating.into();
     let rest = Omission { patterns: patterns.iter().cloned().collect(), ..Omission::default() };
-    let items = patterns.iter().map(|pattern| (pattern.as_str(), &failure));
-    let advice = Advice::of_items(Operation::Restore, items, Some(rest).filter(|_| !is_everything));
+    let failed = patterns.iter().map(|pattern| (pattern.as_str(), &failure));
+    let advice = Advice::of_items(Operation::Restore, failed, Some(rest).filter(|_| !is_everything));
     let advice = advice.after(plan.precautions());
     let mut error = Error::new(code, plain(&message)).with_advice(advice);
     // The restore may have retained volumes.
