@@ -142,12 +142,12 @@ await scenario(async () => {
     assert.equal(await page.locator("#feed .list > li").count(), rows, query);
   }
 
-  // The newest backup lacks the namespace, so its preview offers the right one as a button.
+  // The newest backup lacks the namespace, so its preview offers its deletion as a button.
   await tab.go("/restores?cluster=harbour&namespace=payments");
   await tab.press("Preview restore");
-  await tab.see("The preview failed", "h1");
+  await tab.see("Choose what to restore", "h1");
   await tab.lacks(/run: strongroom/);
-  await previews(`Preview ${last}`, "ledger-11");
+  await previews(/^Preview: /, "ledger-11");
   await tab.lacks(/cluster pin/);
 
   // The restore takes at most four clicks from the first page, including the one into the field.

@@ -14,7 +14,7 @@ use crate::deletions::Deletions;
 use crate::params::Params;
 use crate::prose::{ProseSpan, spans};
 use crate::request::PageRequest;
-use crate::text;
+use crate::{restore_form, text};
 
 /// Maximum number of namespaces of one finding that get their own button.
 const RESTORE_BUTTONS_MAX: usize = 6;
@@ -230,13 +230,7 @@ impl ProblemRow {
 
         let form = Params::default().with("cluster", cluster);
         for namespace in namespaces.iter().take(RESTORE_BUTTONS_MAX) {
-            let source = if namespace.has_other_sources { namespace.source.as_str() } else { "" };
-            let form = form
-                .clone()
-                .with("at", BackupId::new(cluster, namespace.last_backup).to_string())
-                .with("source", source);
-            let form = form.with("target", "to-kubernetes");
-            let url = form.with("namespace", &namespace.name).url("/restores");
+            let url = restore_form::url(cluster, &namespace.restore_args);
             let object = format!("namespace {}", namespace.name);
             self.links.push(match namespaces.len() {
                 1 => ProblemLink::new("Restore", &object, url, true),
@@ -255,11 +249,11 @@ impl ProblemRow {
         // The button must not change its meaning while the user reaches for it.
         let is_loading = matches!(lookup, Some(None));
         if !is_loading && (namespaces.is_empty() || namespaces.len() > RESTORE_BUTTONS_MAX) {
-            let url = form.clone().with("at", &held).with("source", &finding.subject);
-            let url = url.with(
-                "loss",
-                finding.loss.as_ref().map(|it| it.id.to_string()).unwrap_or_default(),
-            );
+            let url = match &finding.loss {
+                Some(loss) => form.clone().with("loss", loss.id),
+                None => form.clone().with("at", &held),
+            };
+            let url = url.with("source", &finding.subject);
             let label = format!("Restore from {held}");
             self.links.push(ProblemLink::new(
                 &label,

@@ -42,8 +42,10 @@ const FLAG_FIELDS: [&str; 17] = [
     "on-conflict",
 ];
 /// The checkboxes that are passed as the flag of the same name.
-const SWITCH_FIELDS: [&str; 9] = [
+const SWITCH_FIELDS: [&str; 11] = [
+    "deleted",
     "all-groups",
+    "yes",
     "prune",
     "reattach-volumes",
     "allow-data-loss",
@@ -56,8 +58,7 @@ const SWITCH_FIELDS: [&str; 9] = [
 const OTHER_FIELDS: [&str; 8] =
     ["cluster", "at", "target", "to", "context", "other", "wait-timeout", "safety-dir"];
 /// The flags that `OTHER_FIELDS` set, apart from those in `TARGETS`.
-const OTHER_FLAGS: [&str; 9] = [
-    "deleted",
+const OTHER_FLAGS: [&str; 8] = [
     "format",
     "context",
     "into-cluster",
@@ -90,7 +91,13 @@ pub(crate) fn selection(form: &Params) -> Option<String> {
     let parts = SELECTION_FIELDS.into_iter().filter_map(|(name, label)| {
         Some(format!("{label}{}", form.text(name)?.lines().collect::<Vec<_>>().join(", ")))
     });
-    Some(parts.collect::<Vec<_>>().join(", ")).filter(|text| !text.is_empty())
+    let recent = (form.has("deleted") && !form.has("since")).then(|| "deleted items".to_owned());
+    Some(Vec::from_iter(recent.into_iter().chain(parts)).join(", ")).filter(|text| !text.is_empty())
+}
+
+/// Returns whether the cluster's history chooses the backups, instead of the field `at`.
+pub(crate) fn uses_history(form: &Params) -> bool {
+    ["deleted", "since", "until", "loss"].iter().any(|name| form.has(name))
 }
 
 /// The settings of a restore that come from this machine.
@@ -109,23 +116,39 @@ impl LocalSettings<'_> {
     }
 }
 
-/// Returns the URL of the form, filled in with a backup and the arguments that the client suggests.
+/// Returns the URL of the form, filled in with the arguments that the client suggests. `backup` is
+/// their cluster, or the ID of the backup to use if they select none.
 pub(crate) fn url(backup: &str, args: &[String]) -> String {
-    let cluster = BackupId::cluster_of(backup);
-    let mut form = Params::default().with("cluster", cluster).with("at", backup);
-    let mut all_args = args.iter();
-    while let Some(flag) = all_args.next().map(|arg| arg.trim_start_matches('-')) {
-        if TARGETS.iter().any(|(target, _)| *target == flag) {
-            form = form.with("target", flag);
-        }
-        if !flag.starts_with("to-")
-            && let Some(value) = all_args.next()
-        {
-            form = form.with(if flag == "backup" { "at" } else { flag }, value);
+    fields(backup, args).url("/restores")
+}
+
+/// Returns the form for a command that the restore of `form` offers. It keeps the user's target.
+pub(crate) fn with_choice(form: &Params, args: &[String]) -> Params {
+    let kept = OTHER_FIELDS.into_iter().filter(|name| *name != "at");
+    kept.fold(fields(form.get("cluster"), args), |new, name| new.with(name, form.get(name)))
+}
+
+/// Ignores the flags that have no field, and the directory, because the form suggests a new one.
+fn fields(backup: &str, args: &[String]) -> Params {
+    let mut form = Params::default().with("cluster", BackupId::cluster_of(backup));
+    let mut words = args.iter().map(String::as_str);
+    while let Some(word) = words.next() {
+        let Some(flag) = word.strip_prefix("--") else { continue };
+        let (name, value) = flag.split_once('=').map_or((flag, None), |it| (it.0, Some(it.1)));
+        let name = if name == "backup" { "at" } else { name };
+        if TARGETS.iter().any(|(target, _)| *target == name) {
+            form = form.with("target", name);
+        } else if SWITCH_FIELDS.contains(&name) {
+            form = form.with(name, "on");
+        } else if name == "at" || FLAG_FIELDS.contains(&name) {
+            let value = value.or_else(|| words.next()).unwrap_or_default();
+            let separator = if matches!(name, "include" | "exclude") { "\n" } else { "," };
+            let all = [form.all(name), vec![value]].concat().join(separator);
+            form = form.with(name, all);
         }
     }
-    // The form suggests a directory that does not exist yet.
-    form.with("to", "").url("/restores")
+    let is_selected = form.has("at") || uses_history(&form);
+    if is_selected || !backup.contains('@') { form } else { form.with("at", backup) }
 }
 
 /// Returns the arguments for the items and the target in a submitted form.
@@ -135,7 +158,6 @@ pub(crate) fn arguments(form: &Params, local: &LocalSettings<'_>) -> Result<Vec<
         return Err(Error::usage(format!("the field {name:?} cannot be set from the browser")));
     }
     let mut args = target_arguments(form, local)?;
-    args.extend(form.text("since").map(|_| "--deleted".to_owned()));
     args.extend(SWITCH_FIELDS.iter().filter(|name| form.has(name)).map(|name| format!("--{name}")));
     for name in FLAG_FIELDS {
         for line in form.get(name).lines().filter(|line| !line.trim().is_empty()) {
@@ -236,6 +258,31 @@ mod tests {
             command("target=yaml&to=d&include-secrets=on&safety-dir=s").unwrap(),
             "--to /w/d --format yaml --include-secrets --safety-dir /w/s"
         );
+    }
+
+    fn words(line: &str) -> Vec<String> {
+        line.split(' ').map(str::to_owned).collect()
+    }
+
+    #[test]
+    fn suggested_arguments_fill_in_only_the_fields_of_the_form() {
+        for (line, query) in [
+            ("--include a --to restored", "include=a&target=to&at=c%407"),
+            ("--backup c@5 --kubeconfig k --shares --yes --safety-dir s", "at=c%405&yes=on"),
+            (
+                "restore c --deleted --since A --namespace a --namespace b --exclude x --exclude=-y",
+                "deleted=on&since=A&namespace=a%2Cb&exclude=x%0A-y",
+            ),
+        ] {
+            assert_eq!(url("c@7", &words(line)), format!("/restores?cluster=c&{query}"));
+        }
+    }
+
+    #[test]
+    fn choice_replaces_the_selection_and_keeps_the_target() {
+        let form = Params::parse(b"cluster=c&deleted=on&yes=on&target=yaml&to=d");
+        let args = words("restore --to /w/d --format yaml --kek k --backup c@5");
+        assert_eq!(with_choice(&form, &args).url(""), "?at=c%405&cluster=c&target=yaml&to=d");
     }
 
     #[test]

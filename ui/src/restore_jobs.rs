@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock};
 
-use client::backup::{BackupLocation, BackupRef, BackupView};
-use client::datetime::BEFORE_DELETION;
+use backup::store::BackupSelector;
+use client::backup::{BackupLocation, BackupView};
+use client::datetime::{self, BEFORE_DELETION};
 use client::restore::{
     self, ConflictPolicy, RestoreSummary, UndoAction, UndoRequest, UndoSummary, list_contexts,
 };
 use client::{Error, Observer, Result};
-use proto_types::{Code, LogTime};
+use proto_types::{BackupId, Code, LogTime};
 use tokio_util::task::TaskTracker;
 
 use crate::activity::Activity;
@@ -37,6 +38,9 @@ pub(crate) struct RestoreChoices {
     pub(crate) form: Params,
     /// The items that the user has unchecked in a plan, each with its exclude pattern.
     pub(crate) left_out: BTreeMap<String, String>,
+    /// Whether a restore stops for a choice depends on how its backup was selected.
+    pub(crate) selector: BackupSelector,
+    /// The backup that `selector` matched before the preview.
     pub(crate) backup: BackupView,
     pub(crate) key_index: usize,
 }
@@ -125,6 +129,14 @@ impl RestoreJob {
 
     pub(crate) fn cluster(&self) -> &str {
         self.choices.form.get("cluster").trim()
+    }
+
+    /// Returns the ID of the backup that the plan reads, once that is known.
+    pub(crate) fn backup(&self) -> String {
+        match self.preview.summary.get().and_then(|preview| preview.backup) {
+            Some(sequence) => BackupId::new(self.cluster(), sequence).to_string(),
+            None => self.choices.backup.point.clone(),
+        }
     }
 
     pub(crate) fn url(&self) -> String {
@@ -222,9 +234,14 @@ impl RestoreJobs {
         choices: RestoreChoices,
         activity: Activity,
     ) -> Result<String> {
-        // The history chooses the backups of deleted items.
-        let cluster = choices.form.text("since").and(choices.form.text("cluster"));
-        let mut args = vec![cluster.unwrap_or(&choices.backup.point).to_owned()];
+        let cluster = choices.form.get("cluster").trim();
+        let at = |time: &str| [cluster, "--at", time].map(str::to_owned).to_vec();
+        let mut args = match choices.selector {
+            _ if choices.form.text("at") == Some(BEFORE_DELETION) => at(BEFORE_DELETION),
+            BackupSelector::At(time) => at(&datetime::rfc3339(time)),
+            BackupSelector::Newest => vec![cluster.to_owned()],
+            BackupSelector::Sequence(_) => vec![choices.backup.point.clone()],
+        };
         args.extend(form_arguments(&choices.form, &state.options)?);
         args.extend(choices.left_out.values().flat_map(|it| restore_form::flag("exclude", it)));
         (state.options.parse_restore)(&args)?;
@@ -327,7 +344,7 @@ impl RestoreJobs {
                 None => job.run.get().and_then(|run| run.summary.get()?.error.clone()),
             };
             let cause = error.map(|error| format!(": {}", error.cli_message())).unwrap_or_default();
-            let backup = &job.choices.backup.point;
+            let backup = job.backup();
             terminal.note(&format!("restore of {backup}: {}{cause}", job.status()));
         }
     }
@@ -343,13 +360,10 @@ async fn run_stage(
     let workflow = run_detached(async move || {
         let (request, key) =
             ((state.options.parse_restore)(&job.args)?, &state.options.keys[job.choices.key_index]);
-        let backup = BackupRef::parse(&job.choices.backup.point).map_err(Error::usage)?;
-        let location = BackupLocation::from(backup);
-        // The first argument is the backup.
-        let mut args = [&job.args[1..], &job.key_args(&state.options)[..]].concat();
-        if job.choices.form.text("at") == Some(BEFORE_DELETION) {
-            args = [vec!["--at".to_owned(), BEFORE_DELETION.to_owned()], args].concat();
-        }
+        let (cluster, selector) = (job.cluster().to_owned(), job.choices.selector);
+        let location = BackupLocation::Fleet { cluster, selector, at: None };
+        // The first argument is the cluster or the backup.
+        let args = [&job.args[1..], &job.key_args(&state.options)[..]].concat();
         let preview = job.preview.summary.get();
         Ok(restore::summarize(&session, &location, key, request, preview, &args).await)
     });

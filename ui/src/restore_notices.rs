@@ -2,7 +2,7 @@
 
 use backup::restore::SafetyCopy;
 use client::Error;
-use client::restore::{DeletionGroup, FailureReason, RecommendedBackup, RestoreSummary};
+use client::restore::{FailureReason, RestoreSummary};
 
 use crate::activity::ActivitySnapshot;
 
@@ -13,10 +13,6 @@ pub(crate) struct RestoreNotices {
     pub(crate) messages: Vec<(&'static str, String)>,
     /// The notes of a result that need no action, which are shown on request.
     pub(crate) others: Vec<String>,
-    /// The backups that the messages and the error recommend instead.
-    pub(crate) recommended: Vec<RecommendedBackup>,
-    /// The groups of deletions to choose from.
-    pub(crate) deletion_groups: Vec<DeletionGroup>,
     /// Whether Secrets are left out of YAML files.
     pub(crate) omits_secrets: bool,
 }
@@ -38,8 +34,6 @@ impl RestoreNotices {
         Self {
             messages: messages.map(|(tone, text)| (tone, text.to_owned())).chain(pin).collect(),
             others: Vec::new(),
-            recommended: summary.recommended.clone(),
-            deletion_groups: summary.deletion_groups.clone(),
             omits_secrets: summary.error.as_ref().is_some_and(selects_only_secrets)
                 || summary.targets.iter().any(|target| target.omitted_secrets > 0),
         }

@@ -211,9 +211,11 @@ async fn list_of_deleted_items_restores_those_of_a_period() {
     }
     let (ui, _) = browse(&agent, &[]).await;
     let list = ui.finished(&format!("/search?deleted=on&cluster={}", agent.cluster)).await;
-    let form = format!("cluster={}&since=1h", agent.cluster);
+    let form = format!("cluster={}&deleted=on", agent.cluster);
     assert!(list.contains(&format!("/restores?{}", form.replace('&', "&#38;"))), "{list}");
-    let (job, _) = ui.preview(&format!("{form}&target=to&to=back")).await;
+    let (_, choices) = ui.preview(&format!("{form}&target=to&to=back")).await;
+    assert!(choices.contains("name=\"choice\"") && !choices.contains(", run:"), "{choices}");
+    let (job, _) = ui.preview(&format!("{form}&since=1h&target=to&to=back")).await;
     assert_eq!(ui.post(&job, "confirm=back").await.0, 200);
     let result = ui.finished(&job).await;
     let exists = |name: &str| agent.directory().join("back").join(name).exists();

@@ -5,7 +5,7 @@ use client::backup::{
     ChangeView, ChangesRequest, ChangesView, ClusterChangesView, DiffOptions, GroupView,
     ItemFilter, ItemId, NameFilter, NamespaceDeletionView, item_title,
 };
-use client::datetime::{BEFORE_DELETION, TimeArgumentUsage};
+use client::datetime::TimeArgumentUsage;
 use client::{Error, Result};
 use proto_types::BackupId;
 
@@ -47,17 +47,6 @@ fn history_url(group: &GroupView, change: &ChangeView) -> String {
 
 fn title(change: &ChangeView) -> String {
     change.helm_summary.clone().unwrap_or_else(|| item_title(change.kind, &change.path))
-}
-
-/// Returns the URL that previews the restore of a deleted item.
-fn restore_url(cluster: &str, last_backup: Option<&String>, args: &[String]) -> String {
-    match last_backup {
-        Some(backup) => restore_form::url(backup, args),
-        None => {
-            let at = ["--at".to_owned(), BEFORE_DELETION.to_owned()];
-            restore_form::url(cluster, &[args, &at].concat())
-        }
-    }
 }
 
 pub(super) fn name_filter(request: &PageRequest) -> NameFilter {

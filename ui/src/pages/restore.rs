@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use askama::Template;
 use backup::store::BackupSelector;
-use client::backup::{BackupLocation, BackupRef};
+use client::backup::BackupRef;
 use client::datetime::{self, BEFORE_DELETION, TimeArgumentUsage};
-use client::restore::{KubeContext, before_deletion, before_loss, list_contexts};
+use client::restore::{KubeContext, before_deletion, list_contexts};
 use client::{Error, Observer, Result};
 use proto_types::BackupId;
 
@@ -106,9 +106,9 @@ pub(crate) async fn form(request: &PageRequest) -> Result<Reply> {
         directory: (query.text("to").map(str::to_owned))
             .unwrap_or_else(|| new_directory(&options.working_dir, &backup)),
         is_complete: !cluster.is_empty()
-            && query.has("at")
+            && (query.has("at") || restore_form::uses_history(query))
             && restore_form::selection(query).is_some()
-            && !(has_rare_options || query.has("prune") || query.has("other")),
+            && !(has_rare_options || ["prune", "other", "yes"].iter().any(|name| query.has(name))),
         has_rare_options,
         jobs,
     };
@@ -139,48 +139,51 @@ fn new_directory(working_dir: &Path, backup: &str) -> String {
 }
 
 pub(crate) async fn preview(request: &PageRequest) -> Result<Reply> {
-    start_preview(request, &request.form, BTreeMap::new()).await
+    start_preview(request, &request.form).await
 }
 
 /// Starts the preview for a form, and opens its page.
-pub(super) async fn start_preview(
-    request: &PageRequest,
-    form: &Params,
-    left_out: BTreeMap<String, String>,
-) -> Result<Reply> {
+pub(super) async fn start_preview(request: &PageRequest, form: &Params) -> Result<Reply> {
     let (state, keys, form) = (&request.state, request.keys()?, &with_exact_period(request, form)?);
     let args = form_arguments(form, &state.options)?;
     let cluster = form.text("cluster").ok_or_else(|| Error::usage("choose a cluster"))?;
-    let loss = form.text("loss").and_then(|id| id.parse().ok());
     let selector = match form.text("at") {
-        None if let Some(id) = loss => {
-            match before_loss(&state.options.session, cluster, id).await? {
-                BackupLocation::Fleet { selector, .. } => selector,
-                _ => BackupSelector::Newest,
-            }
+        Some(_) if restore_form::uses_history(form) => {
+            return Err(Error::usage(
+                "to restore deleted items or a loss, leave the point in time empty",
+            ));
         }
         Some(BEFORE_DELETION) => find_before_deletion(request, cluster, &args).await?,
         at => selector(request, cluster, at)?,
     };
-    // Fix the backup now, so that the restore uses the one that was previewed.
     let (backup, key_index) = request.client.resolve_backup(cluster, selector, keys).await?;
-    let choices = RestoreChoices { form: form.clone(), left_out, backup, key_index };
+    let choices = RestoreChoices {
+        form: form.clone(),
+        left_out: BTreeMap::new(),
+        selector,
+        backup,
+        key_index,
+    };
     let url = state.restores.add(state.clone(), choices, request.activity.clone())?;
     Ok(Reply::Redirect { url, notice: String::new() })
 }
 
 /// Resolves the period of deletions, so that the restore uses the one that was previewed.
 fn with_exact_period(request: &PageRequest, form: &Params) -> Result<Params> {
-    let Some(since) = form.text("since") else { return Ok(form.clone()) };
-    if form.text("at").is_some() {
-        return Err(Error::usage("enter either a point in time or a period of deletions"));
+    if !form.has("since") && !form.has("until") {
+        return Ok(form.clone());
     }
-    let since = request.parse_time("Deleted since", since, TimeArgumentUsage::Since)?;
-    let until = form
-        .text("until")
-        .map(|it| request.parse_time("Deleted until", it, TimeArgumentUsage::Until(Some(&since))));
-    let until = until.transpose()?.map(|it| datetime::rfc3339(it.time)).unwrap_or_default();
-    Ok(form.clone().with("since", datetime::rfc3339(since.time)).with("until", until))
+    let since = form
+        .text("since")
+        .map(|it| request.parse_time("Deleted since", it, TimeArgumentUsage::Since));
+    let since = since.transpose()?;
+    let until = form.text("until").map(|it| {
+        request.parse_time("Deleted until", it, TimeArgumentUsage::Until(since.as_ref()))
+    });
+    let until = until.transpose()?;
+    let [since, until] =
+        [since, until].map(|it| it.map(|it| datetime::rfc3339(it.time)).unwrap_or_default());
+    Ok(form.clone().with("deleted", "on").with("since", since).with("until", until))
 }
 
 /// Finds the backup from before the deletion of the items that `args` select, and notes why it was chosen.

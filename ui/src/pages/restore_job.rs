@@ -16,7 +16,7 @@ use crate::request::PageRequest;
 use crate::restore_jobs::{RestoreChoices, RestoreJob};
 use crate::restore_notices::{RestoreNotices, selects_only_secrets};
 use crate::restore_rows::{ItemRow, plan_rows, readiness_row, result_rows};
-use crate::text;
+use crate::{restore_form, text};
 
 const ITEMS_PER_PAGE: usize = 50;
 
@@ -113,14 +113,16 @@ pub(crate) async fn show(request: &PageRequest) -> Result<Reply> {
     let target = job.choices.form.get("target");
     let button = if run.is_some() { "Restore again" } else { "Change options" };
     let reader = PageUser { operation: Operation::Restore, button };
-    let explained =
-        error.map(|it| wrong_target(it, target).unwrap_or_else(|| it.clone().for_reader(&reader)));
+    let explained = error.map(|it| {
+        wrong_target(it, target).unwrap_or_else(|| it.clone().without_choices().for_reader(&reader))
+    });
     let failure = explained.as_ref().filter(|error| {
         error.code() != Code::NotReady && (run.is_some() || !selects_only_secrets(error))
     });
     let writes = failure.and_then(Error::writes);
     let title = match (run, summary) {
         (None, None) => "Preparing the preview",
+        (None, Some(preview)) if !preview.choices.is_empty() => "Choose what to restore",
         (None, Some(_)) if failure.is_some() => "The preview failed",
         (None, Some(_)) => "Review the restore",
         (Some(_), None) if activity.readiness.is_empty() => "Restoring",
@@ -199,27 +201,26 @@ pub(crate) async fn confirm(request: &PageRequest) -> Result<Reply> {
     Ok(Reply::Redirect { url: job.url(), notice: String::new() })
 }
 
-/// Previews the same items with the option or the backup that a button of the preview sets.
+/// Previews the restore again, with the option or the choice that a button of its page sets.
 pub(crate) async fn change_options(request: &PageRequest) -> Result<Reply> {
-    let mut choices = request.state.restores.get(&request.id)?.choices.clone();
-    for name in
-        ["on-conflict", "include-secrets", "allow-data-loss", "reattach-volumes", "all-groups"]
-    {
+    let job = request.state.restores.get(&request.id)?;
+    if let Ok(index) = request.form.get("choice").parse::<usize>() {
+        let summary = job.run.get().unwrap_or(&job.preview).summary.get();
+        let choice = summary.and_then(|summary| summary.choices.get(index));
+        let choice =
+            choice.ok_or_else(|| Error::usage("the restore does not offer this choice"))?;
+        let mut form = restore_form::with_choice(&job.choices.form, &choice.args);
+        // The suggested directory is named after its backup.
+        if let Some(parent) = job.choices.form.get("to").strip_suffix(job.backup().as_str()) {
+            form = form.with("to", format!("{parent}{}", choice.point));
+        }
+        return restore::start_preview(request, &form).await;
+    }
+    let mut choices = job.choices.clone();
+    for name in ["on-conflict", "include-secrets", "allow-data-loss", "reattach-volumes"] {
         if let Some(value) = request.form.text(name) {
             choices.form = choices.form.with(name, value);
         }
-    }
-    if let Some(since) = request.form.text("since") {
-        choices.form = choices.form.with("since", since).with("until", request.form.get("until"));
-    }
-    if let Some(backup) = request.form.text("at") {
-        // The suggested directory is named after its backup.
-        let parent = choices.form.get("to").strip_suffix(choices.backup.point.as_str());
-        if let Some(directory) = parent.map(|parent| format!("{parent}{backup}")) {
-            choices.form = choices.form.with("to", directory);
-        }
-        let form = choices.form.with("at", backup);
-        return restore::start_preview(request, &form, choices.left_out).await;
     }
     preview_again(request, choices)
 }

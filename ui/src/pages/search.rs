@@ -19,8 +19,6 @@ use crate::{restore_form, text};
 
 const ITEMS_PER_PAGE: usize = 50;
 const ITEMS_MAX: usize = 1000;
-/// The period that the form for restoring deleted items suggests.
-const DEFAULT_PERIOD: &str = "1h";
 const RESTORE_BUTTONS_MAX: usize = 3;
 /// Maximum number of periods shown for one item. Its history has the others.
 const PERIODS_MAX: usize = 3;
@@ -34,7 +32,7 @@ struct SearchPage<'a> {
     is_complete: bool,
     activity: ActivitySnapshot,
     items: &'a [FoundItem],
-    /// For the clusters in a list of deleted items, the form that restores those of a period.
+    /// For the clusters in a list of deleted items, the form that lists their recent deletions.
     bulk_restores: Vec<(&'a str, String)>,
     /// Number of backups searched so far.
     backups: usize,
@@ -82,7 +80,7 @@ pub(crate) async fn show(request: &PageRequest) -> Result<Reply> {
         let filters = ["namespace", "kind"].into_iter();
         let form =
             filters.fold(Params::default(), |form, name| form.with(name, request.query.get(name)));
-        form.with("cluster", cluster).with("since", DEFAULT_PERIOD).url("/restores")
+        form.with("cluster", cluster).with("deleted", "on").url("/restores")
     };
     let clusters = BTreeSet::from_iter(listed).into_iter().take(RESTORE_BUTTONS_MAX);
     let page = SearchPage {

@@ -483,7 +483,7 @@ mod tests {
     /// The flags that the restore form of the UI does not set, grouped by the reason.
     const NOT_IN_THE_UI: [&str; 5] = [
         // The UI passes a backup ID and its own kubeconfig, and always previews.
-        "cluster at backup kubeconfig dry-run diff yes",
+        "cluster at backup kubeconfig dry-run diff",
         // It reads backups only from the coordinators.
         "from bucket-at fingerprint partial",
         // The browser must not name a key or a program,
