@@ -21,7 +21,7 @@ async fn assert_full_plan_lists_every_change(consul: &Consul, agent: &Agent, bac
         items.map(|item| item["path"].as_str().expect("a path").to_owned()).collect()
     };
     let untouched = preview().await;
-    assert!(untouched["snapshots"][0]["taken"].is_string(), "{untouched}");
+    assert!(untouched["sources"][0]["read"].is_string(), "{untouched}");
     assert_eq!(
         paths(&untouched["plan"], "action", json!("unchanged")),
         ["consul.snap"],

@@ -26,11 +26,12 @@ async fn incomplete_backup_restore_suggests_latest_complete_backup() {
     whole.assert_refused("not proved", Code::Partial, &["source data"]);
     assert!(whole.stderr.contains(&format!("--backup {complete}")), "{whole:?}");
     assert_eq!(std::fs::read_to_string(out.join("whole/conf/a")).expect("restored"), "third");
-    // A dry run and a partial restore also report it, but exit with code 0.
-    for more in [&["--dry-run"][..], &["--include", "b"]] {
+    // A dry run and a partial restore also report it. Only the dry run exits with code 0.
+    for (more, exit) in [(&["--dry-run"][..], 0), (&["--include", "b"], 6)] {
         let report =
             agent.restore(&[more, &["--source", "data"]].concat(), &out.join("part")).await;
-        let report = report.success().json();
+        assert_eq!(report.exit, exit, "{report:?}");
+        let report = report.json();
         assert_eq!(
             (&report["not_proved"][0]["source"], &report["newest_proved"]["point"]),
             (&"data".into(), &complete.as_str().into())

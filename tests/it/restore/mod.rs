@@ -1,5 +1,6 @@
 //! Tests of restoring files.
 
+pub(crate) mod choices;
 mod deleted;
 mod errors;
 mod incomplete_backup;

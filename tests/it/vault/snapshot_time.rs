@@ -38,21 +38,24 @@ async fn restore_shows_the_time_of_a_reused_snapshot() {
     let preview = async |target: &[&str]| {
         restore(&agent, backup, &[target, &["--dry-run"]].concat()).await.success().json()
     };
+    let of_vault = |report: &Value| {
+        let sources = report["sources"].as_array().expect("a list");
+        sources.iter().find(|it| it["source"] == "vault").map(|it| time(&it["read"]))
+    };
     let report = preview(&secret).await;
-    let taken = time(&report["snapshots"][0]["taken"]);
+    let taken = of_vault(&report).expect("the source is listed");
     assert!((started..=read).contains(&taken.as_second()), "{report}");
-    assert_eq!(report["snapshots"][0]["source"], "vault");
     for target in [&["--to-vault", "--on-conflict", "overwrite"][..], &["--to", text(&to)]] {
-        assert_eq!(preview(target).await["snapshots"], report["snapshots"], "{target:?}");
+        assert_eq!(of_vault(&preview(target).await), Some(taken), "{target:?}");
     }
     let objects = preview(&["--to", text(&to), "--source", "kubernetes"]).await;
-    assert!(objects["snapshots"].is_null(), "{objects}");
+    assert!(of_vault(&objects).is_none(), "{objects}");
 
     let (id, kek) = (format!("{}@{backup}", agent.cluster), agent.kek());
     let mut command = agent.cli.table_command(&["restore", &id, "--kek", text(&kek)]);
     command.args(secret).env("TZ", "UTC");
     let output = Cli::finish(command).await.success().stdout;
-    let shown = format!("snapshot of vault taken {}", taken.strftime("%F %T"));
+    let shown = format!("vault last read {}", taken.strftime("%F %T"));
     let (plan, result) = output.split_once("\nrestored ").expect("a result");
     assert!(plan.contains(&shown) && result.contains(&shown), "{output}");
 }

@@ -1,6 +1,7 @@
 //! Tests of restoring Kubernetes objects from a backup, against a real API server and etcd.
 
 mod bad_input;
+mod choices;
 mod conflicts;
 mod fidelity;
 mod files;
