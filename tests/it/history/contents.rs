@@ -177,7 +177,11 @@ async fn kubernetes_past_answers_the_questions_of_a_security_incident() {
     shell.run("kubectl delete deploy/web").await;
     agent.backup().await;
     let feed = run("changes").await;
-    let command = format!("strongroom restore {}@{last} --namespace shop", agent.cluster);
-    assert_mentions(&feed, &["namespace shop was deleted with 1 object", &command]);
+    let found = run("find namespace/shop --deleted").await;
+    let command = found.lines().find(|it| it.contains("strongroom restore")).unwrap().trim();
+    assert_mentions(command, &["--deleted --since", "--namespace shop"]);
+    assert_mentions(&feed, &["namespace shop was deleted with", command]);
+    let history = ["history", &agent.cluster, "namespace/shop"];
+    assert_mentions(run_json_output(&[agent], &history).await, &[command]);
     assert!(!run("changes --no-truncate").await.contains("extended attribute"));
 }

@@ -44,6 +44,12 @@ async fn find_reports_lifetimes_and_working_restore_commands() {
 
     // The command has only the key of its own cluster.
     let (command, out) = (tests::agent::text(&found["items"][0], "command"), fleet.scratch("out"));
+    assert!(command.starts_with("strongroom restore quay --deleted --since "), "{command}");
+    let history = run_json_output(&[&quay], &["history", "quay", "Menu"]).await;
+    let states = history["items"][0]["states"].as_array().expect("a list");
+    let mut commands = states.iter().filter_map(|it| it["command"].as_str());
+    assert_eq!(commands.next(), Some(&*command));
+    assert!(commands.all(|it| it.starts_with("strongroom restore --backup quay@")), "{history}");
     let out = out.join("restored");
     let words = command.split(' ').skip(1);
     let words = words.map(|word| if word == "restored" { tests::text(&out) } else { word });
@@ -66,7 +72,7 @@ async fn find_reports_lifetimes_and_working_restore_commands() {
     let none = run_human_output(&both, &["find", "quay", "menu", "--kind", "secret"]).await;
     assert_eq!(none.exit, i32::from(Code::NothingMatches.exit_code()));
     for expected in ["matches quay menu --kind secret", "pass --cluster quay"] {
-        assert!(none.stderr.contains(expected), "{}", none.stderr);
+        assert!(none.stderr.replace('\n', " ").contains(expected), "{}", none.stderr);
     }
 
     // A cluster that cannot be read may have the item, so this is not "nothing matches".
@@ -93,7 +99,7 @@ async fn find_does_not_report_unreachable_sources_as_deleted() {
 
     let found = run_json_output(&[&agent], &["find", "ledger"]).await;
     let item = entry(&found["items"], "/path", "ledger");
-    assert_eq!((&item["state"], &item["last_point"]), (&json!("present"), &json!("dock@1")));
+    assert_eq!((&item["state"], &item["last_point"]), (&json!("unknown"), &json!("dock@1")));
     let notes = found["clusters"][0]["notes"].to_string();
     assert!(notes.contains("source volume may be out of date"), "{notes}");
 }

@@ -27,7 +27,7 @@ async fn vault_soft_deleted_secret_gets_its_last_value() {
     let found =
         run_with_kek(&agent, &["find", "secret/app/db", "--deleted", "--cluster", &agent.cluster])
             .await;
-    assert!(found.stdout.contains("--secret-version 2"), "{found:#?}");
+    assert!(found.stdout.contains(" --deleted --since "), "{found:#?}");
 
     let words = ["restore", agent.cluster.as_str(), "--to-vault", "--include", "secret/app"];
     for form in [&["--at", "before-deletion"][..], &["--deleted", "--since", "1h"]] {
