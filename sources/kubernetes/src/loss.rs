@@ -62,7 +62,8 @@ pub const TIMELINE_RULES: ItemRules = ItemRules {
     unlisted: |metadata, paths| {
         let catalog = KindCatalog::decode(metadata);
         let kinds = one_of_each_kind(paths.into_iter()).map(|name| name.kind);
-        let unlisted = kinds.filter(|kind| catalog.selection().is_none_or(|it| it.is_unlisted(kind)));
+        let unlisted =
+            kinds.filter(|kind| catalog.selection().is_none_or(|it| it.is_unlisted(kind)));
         unlisted.map(|kind| format!("{kind}/").into_bytes()).collect()
     },
 };
@@ -152,7 +153,7 @@ fn is_spoiled(path: &[u8], old: &[u8], new: &[u8]) -> bool {
             && data(old).zip(data(new)).is_some_and(has_no_new_value)
     };
     DATA_KINDS.iter().any(|kind| path.starts_with(kind))
-        && (is_blanked() || helm_record::uninstallation(new).is_some())
+        && (is_blanked() || helm_record::is_uninstalled(new))
 }
 
 /// Compares as a restore does. A restore also keeps volumes retained, and tokens are reissued.

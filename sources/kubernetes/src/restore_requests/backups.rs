@@ -1,20 +1,17 @@
 //! Gives a namespace its own part of the backups that are open to it, and their history.
 
-use std::collections::{HashMap, HashSet};
-use std::ops::ControlFlow;
+use std::collections::HashSet;
 use std::sync::Arc;
-
 
 use backup::history::{
     self, BackupItems, HistoryItemFilter, HistoryReader, ItemChangeKind, ItemPair,
 };
 use backup::opened::{BackupReadError, OpenedBackup};
 use backup::progress::NoProgress;
-use backup::restore::RestoreItemSelection;
 use backup::source::AgentBackupAccess;
 use backup::store::{BackupInfo, BackupSelector, StoreError};
-use backup::timeline::{Selection, Timeline};
-use bundle::{BlobId, Completeness, Item, ItemKey, ItemKind, Piece};
+use backup::timeline::{ItemRuns, LostItems, Selection, Timeline, namespace_name, run_at};
+use bundle::{Completeness, Item, ItemKey, ItemKind};
 use proto::env::Env;
 use proto::v1::ListPointsRequest;
 use proto::v1::catalog_client::CatalogClient;
@@ -24,14 +21,12 @@ use serde_json::Value;
 use super::status::{HistoryEntry, Refusal, reference, timestamp};
 use crate::config::select::is_omitted_path;
 use crate::objects::namespace_owner::owner_of;
-
 use crate::{CLUSTER_ITEM, ObjectName, TIMELINE_RULES};
 
-/// Limits on the backups that one search reads, on the states that it keeps and on those that it shows.
+/// Limits on the backups that one search reads, and on those that the history shows.
 const BACKUPS_MAX: usize = 3000;
-const STATES_MAX: usize = 100;
 const ENTRIES_MAX: usize = 20;
-/// The number of backups that the search for a deletion reads at a time, and a limit on the changes that
+/// The number of backups that a search reads at a time, and a limit on the changes that
 /// it keeps.
 const BATCH: usize = 200;
 const CHANGES_MAX: usize = 50_000;
@@ -100,11 +95,11 @@ impl NamespaceBackups<'_> {
         })
     }
 
-    /// Reads the timeline of the open backups from `last` back to `since`. Also returns the time of the earliest
-    /// backup that an earlier request of this namespace can have used.
+    /// Reads the timeline of the open backups up to `last`: the latest ones, or the first ones from `since`.
+    /// Also returns the time of the earliest backup that an earlier request of this namespace can have used.
     pub(super) async fn timeline(
         &self,
-        (last, since): (&OpenedBackup, LogTime),
+        (last, since): (&OpenedBackup, Option<LogTime>),
         selection: &Selection,
     ) -> Result<(Timeline, LogTime), BackupReadError> {
         let (reader, backups) = (HistoryReader::of(last), self.list(last.info(), since).await?);
@@ -113,17 +108,25 @@ impl NamespaceBackups<'_> {
         let mut timeline = Timeline::new(wanted.clone(), &TIMELINE_RULES);
         let (mut earliest, mut is_whole) = (last.info().committed_ms, backups.len() < BACKUPS_MAX);
         for batch in backups.chunks(BATCH) {
-            let read = history::search(&reader, batch, (&wanted, history::SearchDepth::Beginning), &NoProgress).await?;
+            let read = history::search(
+                &reader,
+                batch,
+                (&wanted, history::SearchDepth::Beginning),
+                &NoProgress,
+            )
+            .await?;
             // The keys of a cluster that was enrolled again may not decrypt them.
             is_whole &= read.unread.is_empty();
             timeline.unreadable.extend(read.unread.iter().map(|it| it.0));
-            let closures = self.closures(last, &read.seen, Some(&backups)).await?;
+            let known = since.is_none().then_some(&backups[..]);
+            let closures = self.closures(last, &read.seen, known).await?;
             for (view, closure) in read.seen.into_iter().zip(closures) {
                 if closure != Some(Closure::Unavailable) {
                     earliest = view.info.committed_ms;
                 }
                 // A backup without the namespace shows its deletion.
-                let is_gone = self.is_complete(&view) && view.items.iter().all(|item| item.key.path == CLUSTER_ITEM);
+                let is_gone = self.is_complete(&view)
+                    && view.items.iter().all(|item| item.key.path == CLUSTER_ITEM);
                 if closure.is_none() || closure == Some(Closure::Unavailable) && is_gone {
                     timeline.add_older(view);
                 }
@@ -134,61 +137,6 @@ impl NamespaceBackups<'_> {
             }
         }
         Ok((timeline, if is_whole { earliest } else { LogTime::default() }))
-    }
-
-    /// Lists the open backups up to `last` in which `selected` objects changed, newest first.
-    pub(super) async fn history(
-        &self,
-        last: &OpenedBackup,
-        selected: HistoryItemFilter,
-        by_content: &RestoreItemSelection,
-    ) -> Result<Vec<HistoryEntry>, BackupReadError> {
-        let own = self.own_objects();
-        let selected: HistoryItemFilter = Arc::new(move |item| own(item) && selected(item));
-        let backups = self.list(last.info(), LogTime::default()).await?;
-// The oldest backup of each series that has the same objects, owner and completeness.
-        let mut states: Vec<BackupItems> = Vec::new();
-        let see = |view: BackupItems| {
-            states.pop_if(|newer| {
-                self.is_complete(newer) == self.is_complete(&view)
-                    && changes(&view, newer, &|_| true).is_empty()
-            });
-            states.push(view);
-            if states.len() < STATES_MAX {
-                ControlFlow::Continue(())
-            } else {
-                ControlFlow::Break(())
-            }
-        };
-        let (reader, wanted) = (HistoryReader::of(last), self.with_identity(selected.clone()));
-        history::walk(&reader, &backups, Some(&wanted), &NoProgress, see).await?;
-        let mut closures = self.closures(last, &states, Some(&backups)).await?.into_iter();
-        states.retain(|_| closures.next() == Some(None));
-        let mut versions = HashMap::new();
-        for state in states.iter().filter(|_| by_content.needs_content()) {
-            versions
-                .extend(state.items.iter().map(|item| (content_id(item), (&state.info, item))));
-        }
-        let versions = Vec::from_iter(versions.into_values());
-        let matches = reader.map_contents(&versions, |it| by_content.matches_content(it)).await?;
-        let matching = versions.iter().zip(matches).filter(|(_, matches)| *matches != Ok(false));
-        let matching: HashSet<_> = matching.map(|((_, item), _)| &item.key).collect();
-        let selected = |item: &Item| {
-            selected(item) && (!by_content.needs_content() || matching.contains(&item.key))
-        };
-        let entry = |(index, state): (usize, &BackupItems)| {
-            let changes = match states.get(index + 1) {
-                Some(older) => describe(&changes(older, state, &selected))?,
-                None => "the earliest state that was found".to_owned(),
-            };
-            let info = &state.info;
-            Some(HistoryEntry {
-                backup: info.id().to_string(),
-                time: timestamp(info.committed_ms),
-                changes,
-            })
-        };
-        Ok(states.iter().enumerate().filter_map(entry).take(ENTRIES_MAX).collect())
     }
 
     /// Returns for each of `views` why it is closed, if it is. They are sorted newest first, like the known
@@ -206,7 +154,7 @@ impl NamespaceBackups<'_> {
         {
             let backups = match backups {
                 Some(backups) => backups,
-                None => &self.list(oldest, LogTime::default()).await?,
+                None => &self.list(oldest, None).await?,
             };
             let is_complete = |info: &&BackupInfo| {
                 let mut source_statuses = info.proofs.iter();
@@ -218,14 +166,15 @@ impl NamespaceBackups<'_> {
                 (&self.with_identity(Arc::new(|_| false)), history::SearchDepth::Beginning);
             earlier = history::search(&reader, &complete, wanted, &NoProgress).await?.seen;
         }
-        let (mut closures, mut known) = (Vec::new(), HashMap::new());
+        let mut closures = Vec::new();
+        let mut known: Option<([Option<&Item>; 2], Option<Closure>)> = None;
         for view in views.iter().chain(&earlier).rev() {
-            let identity = self.identity_keys().map(|key| view.items.get(&key).map(content_id));
-            let closure = match known.get(&identity) {
-                Some(closure) => *closure,
-                None => self.closure(&reader, view).await?,
+            let identity = self.identity_keys().map(|key| view.items.get(&key));
+            let closure = match known {
+                Some((same, closure)) if same == identity => closure,
+                _ => self.closure(&reader, view).await?,
             };
-            known.insert(identity, closure);
+            known = Some((identity, closure));
             let is_trusted = self.is_complete(view) || closures.last() == Some(&None);
             closures.push(closure.or((!is_trusted).then_some(Closure::Unavailable)));
         }
@@ -282,10 +231,21 @@ impl NamespaceBackups<'_> {
         })
     }
 
-    /// Lists the backups from `last` back to the first one before `since`.
-    async fn list(&self, last: &BackupInfo, since: LogTime) -> Result<Vec<BackupInfo>, StoreError> {
-        let (cluster_name, until_ms) = (last.cluster_name.clone(), last.committed_ms.as_millis());
-        let mut request = ListPointsRequest { cluster_name, until_ms, back_to_ms: since.as_millis(), ..Default::default() };
+    /// Lists the backups up to `last`, newest first. With `since`, it lists one batch from that time on.
+    async fn list(
+        &self,
+        last: &BackupInfo,
+        since: Option<LogTime>,
+    ) -> Result<Vec<BackupInfo>, StoreError> {
+        let limit = since.map_or(BACKUPS_MAX, |_| BATCH);
+        let mut request = ListPointsRequest {
+            cluster_name: last.cluster_name.clone(),
+            since_ms: since.unwrap_or_default().as_millis(),
+            until_ms: last.committed_ms.as_millis(),
+            oldest_first: since.is_some(),
+            page_size: since.map_or(0, |_| BATCH as u64),
+            ..Default::default()
+        };
         let mut backups = Vec::new();
         loop {
             let page = self.access.client.call("listing backups", |channel| {
@@ -299,7 +259,8 @@ impl NamespaceBackups<'_> {
                     ..BackupInfo::from_wire(last.fleet, backup)?
                 });
             }
-            if page.next_page_token.is_empty() || backups.len() >= BACKUPS_MAX {
+            if page.next_page_token.is_empty() || backups.len() >= limit {
+                backups.sort_by_key(|it| std::cmp::Reverse(it.sequence));
                 return Ok(backups);
             }
             request.page_token = page.next_page_token;
@@ -307,29 +268,41 @@ impl NamespaceBackups<'_> {
     }
 }
 
-/// Identifies the content of an object.
-fn content_id(item: &Item) -> Vec<BlobId> {
-    let id = |piece: &Piece| match piece {
-        Piece::Blob { id, .. } => Some(*id),
-        Piece::Hole { .. } => None,
-    };
-    item.content.iter().filter_map(id).collect()
+/// Returns whether any version of an object is selected.
+pub(super) fn was_selected(lost: &LostItems<'_>, runs: &ItemRuns<'_>) -> bool {
+    runs.iter().any(|it| it.change != ItemChangeKind::Deleted && lost.is_selected(it.item))
 }
 
-fn changes(older: &BackupItems,
-    newer: &BackupItems,
-    wanted: &dyn Fn(&Item) -> bool,
-) -> Vec<ItemPair> {
-    older
-        .items
-        .candidates(&newer.items)
-        .filter_map(|pair| ItemPair::of(pair, true, wanted))
-        .collect()
+/// Lists the open backups in which selected objects changed, newest first.
+pub(super) fn history_entries(lost: &LostItems<'_>) -> Vec<HistoryEntry> {
+    let (timeline, all) = (lost.histories.timeline, &lost.histories.runs);
+    let Some(namespace) = all.values().find(|it| namespace_name(it[0].item).is_some()) else {
+        return Vec::new();
+    };
+    // The timeline also has backups without the Namespace, which a request cannot use.
+    let is_open = |place: usize| {
+        run_at(namespace, place).is_some_and(|it| it.change != ItemChangeKind::Deleted)
+    };
+    let earliest = namespace[namespace.len() - 1].first;
+    let selected = all.iter().filter(|(_, runs)| was_selected(lost, runs));
+    let selected: HashSet<&ItemKey> = selected.map(|(key, _)| *key).collect();
+    let steps = timeline.steps.iter().filter(|it| it.newer < earliest && is_open(it.newer));
+    let changes = steps.filter_map(|step| {
+        let pairs = Vec::from_iter(step.pairs.iter().filter(|it| selected.contains(&it.item.key)));
+        Some((step.newer, describe(&pairs)?))
+    });
+    let entry = |(place, changes): (usize, String)| HistoryEntry {
+        backup: timeline.backups[place].info.id().to_string(),
+        time: timestamp(timeline.time(place)),
+        changes,
+    };
+    let first = (earliest, "the earliest state that was found".to_owned());
+    changes.chain([first]).take(ENTRIES_MAX).map(entry).collect()
 }
 
 /// Names the first changes, or returns `None` if there are none.
-fn describe(changes: &[ItemPair]) -> Option<String> {
-    let name = |pair: &ItemPair| {
+fn describe(changes: &[&ItemPair]) -> Option<String> {
+    let name = |pair: &&ItemPair| {
         let verb = match pair.change {
             ItemChangeKind::Added => "added",
             ItemChangeKind::Deleted => "deleted",

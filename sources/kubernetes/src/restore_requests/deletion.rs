@@ -1,9 +1,13 @@
 //! Words the timeline's answers for a request. It runs without confirmation, so a real choice is a refusal.
 
 use backup::opened::BackupReadError;
-use backup::timeline::{Basis, GAP_MILLIS_DEFAULT, LostItems, Selection};
+use backup::timeline::{
+    Basis, GAP_MILLIS_DEFAULT, LostItems, Selection, SelectionPart, namespace_name, run_at,
+};
+use bundle::Item;
 use proto_types::{Code, LogTime, Sequence, count};
 
+use super::backups::was_selected;
 use super::selection::NOT_IN_BACKUP;
 use super::status::{Refusal, reference, timestamp};
 
@@ -17,10 +21,14 @@ pub(super) async fn before_deletion(
     let (histories, timeline) = (&lost.histories, lost.histories.timeline);
     let id = |place: usize| timeline.backups[place].info.id();
     let refuse = |reason, message| Ok(Err(Refusal::new(reason, Code::NothingMatches, message)));
-    let items = || histories.runs.values().flatten().map(|it| it.item);
-    if let Some(part) = selection.parts.iter().find(|part| !items().any(|it| part.matches_name(it) && lost.is_selected(it))) {
-        let namespace = histories.runs.values().find(|it| backup::timeline::namespace_name(it[0].item).is_some());
-        let since = namespace.and_then(|it| it.last()).map(|it| format!(" since {}", timestamp(timeline.time(it.first))));
+    let is_known = |part: &SelectionPart| {
+        histories.runs.values().any(|it| part.matches_name(it[0].item) && was_selected(lost, it))
+    };
+    if let Some(part) = selection.parts.iter().find(|part| !is_known(part)) {
+        let namespace = histories.runs.values().find(|it| namespace_name(it[0].item).is_some());
+        let since = namespace
+            .and_then(|it| it.last())
+            .map(|it| format!(" since {}", timestamp(timeline.time(it.first))));
         let message = format!(
             "None of the backups that are available to this namespace{} has {}. Check the spec. A cluster \
              admin can search the others, such as those from before the opt-in or a rebuild of the cluster.",
@@ -29,7 +37,8 @@ pub(super) async fn before_deletion(
         );
         return refuse(NOT_IN_BACKUP, message);
     }
-    let Some((place, found)) = lost.before_deletion().await?.and_then(|it| Some((it.place?, it))) else {
+    let Some((place, found)) = lost.before_deletion().await?.and_then(|it| Some((it.place?, it)))
+    else {
         let events = histories.events(lost.deletions().filter(|it| !it.is_back()));
         let message = match events.first().and_then(|it| Some((it.before(timeline)?, it.items().len()))) {
             Some((place, number)) => format!(
@@ -67,10 +76,30 @@ pub(super) async fn before_deletion(
     notes.extend(found.others.iter().find_map(|it| it.before(timeline)).map(|it| {
         format!("another deletion was never undone. For the versions from before it, restore {} instead", id(it))
     }));
+    let deleted = found.event.items();
+    let mut changed = lost
+        .versions
+        .iter()
+        .filter(|it| it.successor.is_some() && it.shown < place)
+        .map(|it| it.item);
+    if let Some(item) =
+        changed.find(|item| !lost.is_routine(item) && deleted.iter().all(|it| it.key != item.key))
+    {
+        let name = reference(&item.key.path);
+        notes.push(format!("that backup lacks later changes of other objects, such as {name}"));
+    }
     let sequence = timeline.backups[place].info.sequence;
-    let unread = timeline.unreadable.iter().filter(|it| **it > sequence).count() as u64;
-    notes.extend((unread > 0).then(|| format!("{} could not be checked", count(unread, "later backup"))));
+    if timeline.unreadable.iter().any(|it| *it > sequence) {
+        notes.push("not all later backups could be checked".to_owned());
+    }
     Ok(Ok(sequence))
+}
+
+/// Returns the selected objects of a backup.
+fn selected_at<'t>(lost: &LostItems<'t>, place: usize) -> Vec<&'t Item> {
+    let runs = lost.histories.runs.values().filter_map(|runs| run_at(runs, place));
+    let live = runs.filter(|it| lost.histories.timeline.is_live(it)).map(|it| it.item);
+    live.filter(|it| lost.is_selected(it)).collect()
 }
 
 /// Compares a backup that was selected by `time` with the next reading. Returns how sure the choice is and a
@@ -81,7 +110,8 @@ pub(super) async fn other_version(
     time: LogTime,
 ) -> Result<Option<(Basis, String)>, BackupReadError> {
     let timeline = lost.histories.timeline;
-    let Some(gap) = timeline.place_of(sequence).and_then(|it| timeline.gap_after(it, source, &[])) else {
+    let Some(place) = timeline.place_of(sequence) else { return Ok(None) };
+    let Some(gap) = timeline.gap_after(place, source, &selected_at(lost, place)) else {
         return Ok(None);
     };
     let others = lost.other_versions(&gap, &|_| true).await?;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use backup::history::items::find;
-use backup::history::{BackupItems, HistoryReader};
+use backup::history::{BackupItems, HistoryReader, everything};
 use backup::opened::OpenedBackup;
 use backup::progress::NoProgress;
 use backup::restore::{
@@ -26,25 +26,26 @@ use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
 use super::advice::{Team, admin_step};
-use super::backups::NamespaceBackups;
+use super::backups::{NamespaceBackups, history_entries};
 use super::deletion::{before_deletion, other_version};
 use super::ledger::{LedgerEntry, LedgerFile};
 use super::resource::{RequestKey, RestoreSpec, is_open};
 use super::selection::{NOT_IN_BACKUP, RequestSelection};
-use super::status::{Refusal, RestoreStatus, reference};
+use super::status::{Refusal, RestoreStatus, reference, timestamp};
 use super::{ACCOUNT, QUEUE_POLL_INTERVAL};
 use crate::api::RequestDescription;
 use crate::backup::mirror::ClusterMirror;
 use crate::objects::json_fields::text;
 use crate::objects::namespace_owner::{OWNER_ANNOTATION, owner_of};
 use crate::restore::{PlannedObject, plan_in_namespace};
-
 use crate::{ApiFailure, KubeApi, KubeConnection, ServedKinds, TIMELINE_RULES};
 
 const TIMEOUT: Duration = Duration::from_secs(600);
 /// How often, and at which interval, to check whether the objects to overwrite are backed up.
 const SAVE_CHECKS_MAX: u32 = 20;
 const SAVE_INTERVAL: Duration = Duration::from_secs(3);
+/// The status says when a backup's objects were read, if its commit was later by more than this.
+const READING_MILLIS_MAX: u64 = 60_000;
 
 /// What all requests of a cluster share.
 pub(super) struct RequestContext {
@@ -138,6 +139,13 @@ impl RequestJob<'_> {
             return Err(Refusal::new("NotBackedUp", Code::Unavailable, message));
         }
         let (backup, selection, since) = self.select(&backups, &spec, status).await?;
+        status.set_backup(backup.info());
+        let reading = metadata_of(&backup).reading(&self.context.source);
+        if backup.info().committed_ms.millis_since(reading.time) > READING_MILLIS_MAX {
+            let bound = if reading.is_exact { "at" } else { "at or before" };
+            let time = timestamp(reading.time);
+            status.choice_notes.push(format!("the objects in the backup were read {bound} {time}"));
+        }
         let choice = selection.resolve(&backup).await?;
         let entry = LedgerEntry::new(&self.key.namespace, self.spec, env.clock.now());
         if let Some(expires) = spec.expires {
@@ -192,42 +200,43 @@ impl RequestJob<'_> {
         let mut catalog = ServedKinds::discover(&self.api).await?.catalog().clone();
         catalog.add_backup(&last).await?;
         let selection = RequestSelection::new(spec, &self.key.namespace, catalog);
-        if spec.expires.is_none() {
-            status.history = backups
-                .history(&last, selection.by_name(&spec.include), &selection.by_content)
-                .await?;
-        }
+        let parts = selection.parts(&backups.own_objects());
         // A dry run that names no backup also finds deleted objects.
         let missing = match spec.backup {
             Some(BackupSelector::Newest) => selection.resolve(&last).await.err(),
             _ => None,
         };
-        let parts = selection.parts(&backups.own_objects());
-        if spec.backup.is_some() && missing.is_none() {
-            status.set_backup(last.info());
-            let since = last.info().committed_ms;
-            if let Some(BackupSelector::At(time)) = spec.backup
-                && let Ok(newest) = backups.open(BackupSelector::Newest).await?
-            {
-                let (reader, (timeline, _)) = (HistoryReader::of(&newest), backups.timeline((&newest, since), &parts).await?);
-                let lost = LostItems::find(&reader, ItemHistories::new(&timeline), &parts).await?;
-                match other_version(&lost, (last.info().sequence, &self.context.source), time).await? {
-                    Some((Basis::Gap, text)) if spec.expires.is_some() => {
-                        return Err(Refusal::new("Ambiguous", Code::ChoiceNeeded, text + "."));
-                    }
-                    other => status.choice_notes.extend(other.map(|it| it.1)),
-                }
+        let (is_search, is_dry_run) =
+            (spec.backup.is_none() || missing.is_some(), spec.expires.is_none());
+        if is_search || is_dry_run {
+            let (timeline, since) = backups.timeline((&last, None), &parts).await?;
+            let reader = HistoryReader::of(&last);
+            let lost = LostItems::find(&reader, ItemHistories::new(&timeline), &parts).await?;
+            if is_dry_run {
+                status.history = history_entries(&lost);
             }
-            return Ok((last, selection, since));
+            if is_search {
+                let found = before_deletion(&lost, &parts, &mut status.choice_notes).await?;
+                let sequence = found
+                    .map_err(|it| missing.filter(|_| it.reason != NOT_IN_BACKUP).unwrap_or(it))?;
+                let backup = backups.open(BackupSelector::Sequence(sequence)).await??;
+                return Ok((backup, selection, since));
+            }
         }
-        let (timeline, since) = backups.timeline((&last, LogTime::default()), &parts).await?;
-        let reader = HistoryReader::of(&last);
-        let lost = LostItems::find(&reader, ItemHistories::new(&timeline), &parts).await?;
-        let found = before_deletion(&lost, &parts, &mut status.choice_notes).await?;
-        let sequence = found.map_err(|it| missing.filter(|_| it.reason != NOT_IN_BACKUP).unwrap_or(it))?;
-        let backup = backups.open(BackupSelector::Sequence(sequence)).await??;
-        status.set_backup(backup.info());
-        Ok((backup, selection, since))
+        let (sequence, since) = (last.info().sequence, last.info().committed_ms);
+        if let Some(BackupSelector::At(time)) = spec.backup {
+            let newest = backups.open(BackupSelector::Newest).await??;
+            let (timeline, _) = backups.timeline((&newest, Some(since)), &parts).await?;
+            let reader = HistoryReader::of(&newest);
+            let lost = LostItems::find(&reader, ItemHistories::new(&timeline), &parts).await?;
+            match other_version(&lost, (sequence, &self.context.source), time).await? {
+                Some((Basis::Gap, text)) if !is_dry_run => {
+                    return Err(Refusal::new("Ambiguous", Code::ChoiceNeeded, text + "."));
+                }
+                other => status.choice_notes.extend(other.map(|it| it.1)),
+            }
+        }
+        Ok((last, selection, since))
     }
 
     /// Returns the backups of the request's namespace, if an admin has opted it in.
@@ -349,12 +358,7 @@ impl RequestJob<'_> {
             status.set_plan(part, output.report.as_ref());
             terminating += part.skipped_terminating().len() as u64;
         }
-        let own = BackupItems::of(backup, &backup::history::everything());
-        let readings = BackupMetadata::of(&own, &TIMELINE_RULES);
-        let planned = outcome.plan.parts().flat_map(|part| part.planned()).filter(|it| it.action != RestoreAction::Skip);
-        let key = |path: &[u8]| bundle::ItemKey { source: self.context.source.clone(), path: path.to_vec() };
-        let mut items = planned.filter_map(|it| own.items.get(&key(it.path)));
-        let carried = items.find(|it| readings.is_unread(it)).map(|it| reference(&it.key.path));
+        let carried = carried_over(&outcome.plan, backup, &self.context.source);
         let message = match outcome.verdict {
             RestoreVerdict::ItemsFailed { .. } => {
                 let failed = count(status.counts.map_or(0, |it| it.failed), "object");
@@ -370,9 +374,9 @@ impl RequestJob<'_> {
                  or select an earlier backup.",
                 count(terminating, "object")
             ),
-            _ if let Some(path) = carried => format!(
+            _ if let Some(name) = &carried => format!(
                 "The restored objects may be outdated, because the agent could not read them for this backup, and \
-                 kept earlier versions. For example: {path}."
+                 kept earlier versions. For example: {name}."
             ),
             RestoreVerdict::AllSkipped { .. } => {
                 format!("Every object was skipped.{}", status.example("Skip"))
@@ -446,6 +450,20 @@ impl Fence for RequestJob<'_> {
             request.filter(is_open).map(drop).ok_or_else(|| "the request was deleted".to_owned())
         })
     }
+}
+
+fn metadata_of(backup: &OpenedBackup) -> BackupMetadata {
+    BackupMetadata::of(&BackupItems::of(backup, &everything()), &TIMELINE_RULES)
+}
+
+/// Names a restored object that the backup carried over from an earlier one, if there is any.
+fn carried_over(plan: &RestorePlan<'_>, backup: &OpenedBackup, source: &str) -> Option<String> {
+    let metadata = metadata_of(backup);
+    let planned = plan.parts().flat_map(|part| part.planned());
+    planned.filter(|it| it.action != RestoreAction::Skip).find_map(|it| {
+        let key = bundle::ItemKey { source: source.to_owned(), path: it.path.to_vec() };
+        metadata.unknown(find(&backup.manifest().items, &key)?).map(|_| reference(it.path))
+    })
 }
 
 fn refuse_conflicts(plan: &RestorePlan<'_>, status: &mut RestoreStatus) -> Result<(), Refusal> {

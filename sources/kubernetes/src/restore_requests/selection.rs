@@ -14,7 +14,6 @@ use proto_types::Code;
 use super::resource::RestoreSpec;
 use super::status::{Refusal, reference};
 use crate::restore::{ObjectReference, join_names};
-
 use crate::{KindCatalog, ObjectFilter, ObjectName};
 
 pub(super) const NOT_IN_BACKUP: &str = "NotInBackup";
@@ -24,7 +23,7 @@ pub(super) struct RequestSelection<'a> {
     spec: &'a RestoreSpec,
     catalog: Arc<KindCatalog>,
     /// The labels and the Helm release.
-    pub(super) by_content: RestoreItemSelection,
+    by_content: RestoreItemSelection,
 }
 
 impl<'a> RequestSelection<'a> {
@@ -73,7 +72,7 @@ impl<'a> RequestSelection<'a> {
     }
 
     /// Returns the filter for these entries of `spec.include`, without `spec.exclude`.
-    pub(super) fn by_name(&self, include: &[String]) -> HistoryItemFilter {
+    fn by_name(&self, include: &[String]) -> HistoryItemFilter {
         let (is_all, included, excluded) =
             (include.is_empty(), self.any_of(include), self.any_of(&self.spec.exclude));
         Arc::new(move |item| (is_all || included(&item.key.path)) && !excluded(&item.key.path))
@@ -81,7 +80,7 @@ impl<'a> RequestSelection<'a> {
 
     /// Returns the parts that can be deleted separately, limited to the items in `scope`.
     pub(super) fn parts(&self, scope: &HistoryItemFilter) -> Selection {
-let RestoreSpec { include, helm_release, .. } = self.spec;
+        let RestoreSpec { include, helm_release, .. } = self.spec;
         let part = |label: String, include: &[String]| {
             let (scope, by_name) = (scope.clone(), self.by_name(include));
             let names = Arc::new(move |item: &Item| scope(item) && by_name(item));
@@ -91,8 +90,8 @@ let RestoreSpec { include, helm_release, .. } = self.spec;
             ([], None) => vec![part("the selection".to_owned(), &[])],
             ([], Some(name)) => vec![part(format!("the Helm release {name}"), &[])],
             _ => include.chunks(1).map(|entry| part(entry[0].clone(), entry)).collect(),
-};
-Selection { parts, is_explicit: !include.is_empty() }
+        };
+        Selection { parts, is_explicit: !include.is_empty() }
     }
 
     /// Selects the objects in a backup. Fails if a field or an entry matches nothing.

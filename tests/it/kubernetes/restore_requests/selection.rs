@@ -5,7 +5,8 @@ use serde_json::{Value, json};
 use super::{Site, before_deletion, overwrite, with};
 use crate::kubernetes::shell::assert_mentions;
 
-/// Installs a release whose Secret has a generated password.
+/// Installs a release whose Secret has a generated password. Each object is less than half of the
+/// release, which is more than half of its namespace.
 const CHART: &str = "mkdir -p chart/templates; echo '{apiVersion: v2, name: web, version: 1.0.0}' > chart/Chart.yaml
 cat > chart/templates/objects.yaml <<'END'
 apiVersion: v1
@@ -19,6 +20,10 @@ kind: Secret
 metadata: {name: web}
 stringData:
   password: {{ randAlpha 16 }}
+---
+{apiVersion: v1, kind: ConfigMap, metadata: {name: first}, data: {value: one}}
+---
+{apiVersion: v1, kind: ConfigMap, metadata: {name: second}, data: {value: one}}
 END
 helm -n shop install web ./chart --set value=one";
 
