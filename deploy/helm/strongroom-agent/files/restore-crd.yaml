@@ -51,7 +51,8 @@ spec:
                   pattern: ^[a-z0-9-]+@[0-9]+$
                 at:
                   description: >-
-                    Selects the latest backup at or before this time, such as 2027-01-05T14:05:00Z. The value
+                    Selects the latest backup at or before this time, such as 2027-01-05T14:05:00Z. The request fails
+                    as Ambiguous if the objects may have had another version at that time. The value
                     before-deletion selects the last backup before the selected objects were deleted, even if they
                     have been recreated. A dry run without backup and at uses the latest backup, or before-deletion if that
                     lacks the objects.
