@@ -269,7 +269,8 @@ async fn compare_with_next_readings(
         if !age.reading.is_watched {
             gap.from = gap.from.min(age.reading.time);
         }
-        let others = lost.other_versions(&gap, &|it| it.key.source == source && is_written(it)).await?;
+        let mut others = lost.other_versions(&gap, &|it| it.key.source == source).await?;
+others.retain(|it| is_written(it));
         let is_hidden = [gap.before, gap.after].iter().any(|at| timeline.backups[*at].is_undecrypted(&source));
         let allowed = request.allowed_gap_millis.unwrap_or(GAP_MILLIS_DEFAULT);
         age.basis = gap.basis(time, is_hidden || !others.is_empty(), allowed);

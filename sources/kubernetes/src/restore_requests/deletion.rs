@@ -73,7 +73,7 @@ pub(super) async fn before_deletion(
         id(place),
         timestamp(timeline.time(place))
     ));
-    notes.extend(found.others.iter().find_map(|it| it.before(timeline)).map(|it| {
+    notes.extend(found.others.iter().find_map(|it| it.start(timeline)).map(|it| {
         format!("another deletion was never undone. For the versions from before it, restore {} instead", id(it))
     }));
     let deleted = found.event.items();
