@@ -3,6 +3,8 @@
 
 mod diff;
 mod labels;
+#[cfg(test)]
+mod model_tests;
 mod name_matcher;
 mod name_search;
 mod render;

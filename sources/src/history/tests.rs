@@ -21,7 +21,7 @@ fn seen(number: u8, menu: Option<u8>) -> BackupItems {
             state: Completeness::Complete,
         }],
         readings: Vec::new(),
-metadata: Default::default(),
+        metadata: Default::default(),
         predecessor: Some(BundleId::from_bytes([number - 1; 32])),
     }
 }
