@@ -51,7 +51,9 @@ impl ErrorExt for Error {
                 // A full help page is printed without the `help:` label.
                 Some(remedy) if remedy.starts_with('\n') => format!("{first}{remedy}"),
                 // Advice has one alternative on each line, and its commands are indented.
-                Some(remedy) if !self.reasons().is_empty() || !self.choices().is_empty() => first + &help_lines(remedy),
+                Some(remedy) if !self.reasons().is_empty() || !self.choices().is_empty() => {
+                    first + &help_lines(remedy)
+                }
                 Some(remedy) => format!("{first}  help: {remedy}\n"),
                 None => first,
             },

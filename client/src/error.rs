@@ -38,7 +38,7 @@ pub struct Error {
     cancelled: bool,
     writes: Option<Box<RestoreWrites>>,
     advice: Option<Box<RenderedAdvice>>,
-choices: Option<Box<[Choice]>>,
+    choices: Option<Box<[Choice]>>,
 }
 
 #[derive(Debug, Clone)]
@@ -69,8 +69,8 @@ impl Error {
             cancelled: false,
             writes: None,
             advice: None,
-choices: None,
-}
+            choices: None,
+        }
     }
 
     /// Converts another crate's error, keeping the details of the API error that caused it.
@@ -207,8 +207,11 @@ choices: None,
     #[must_use]
     pub fn without_choices(mut self) -> Self {
         let choices = self.choices.take().unwrap_or_default();
-        let remove = |text: String| choices.iter().fold(text, |text, it| text.replace(&it.instruction(), ""));
-        self.remedy = self.remedy.map(|it| remove(it).trim_end().to_owned()).filter(|it| !it.is_empty());
+        let remove = |text: String| {
+            choices.iter().fold(text, |text, it| text.replace(&it.instruction(), ""))
+        };
+        self.remedy =
+            self.remedy.map(|it| remove(it).trim_end().to_owned()).filter(|it| !it.is_empty());
         self
     }
 

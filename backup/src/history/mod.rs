@@ -3,7 +3,6 @@
 //! It reads each manifest once instead of opening each backup, and compares two backups with the
 //! same full manifest by their deltas alone. Only the `reader` submodule performs I/O.
 
-
 mod groups;
 pub mod item_comparison;
 pub mod items;
@@ -17,7 +16,6 @@ use std::sync::Arc;
 use bundle::{Item, SourceMetadata, SourceReading, SourceStatus};
 use futures::{StreamExt, stream};
 use proto_types::{BundleId, Sequence};
-
 
 pub use groups::{ChangeBurst, ChangeEvent, added_revision, groups};
 pub use item_comparison::{ItemChangeKind, ItemPair};
@@ -62,7 +60,7 @@ impl BackupItems {
             items: LayeredItems::full(items.cloned().collect()),
             source_statuses: backup.manifest().source_statuses.clone(),
             readings: backup.manifest().readings.clone(),
-predecessor: None,
+            predecessor: None,
             metadata: Arc::new(backup.manifest().metadata.clone()),
         }
     }
@@ -198,7 +196,7 @@ fn list(
     };
     let (source_statuses, predecessor) = (own.source_statuses.clone(), Some(own.predecessor));
     let (info, readings) = (info.clone(), own.readings.clone());
-Ok(BackupItems { info, items, source_statuses, readings, predecessor, metadata })
+    Ok(BackupItems { info, items, source_statuses, readings, predecessor, metadata })
 }
 
 #[cfg(test)]

@@ -36,7 +36,7 @@ pub(super) struct ManifestView {
     pub(super) predecessor: BundleId,
     pub(super) source_statuses: Vec<SourceStatus>,
     pub(super) readings: Vec<SourceReading>,
-pub(super) items: LayeredItems,
+    pub(super) items: LayeredItems,
     pub(super) metadata: Arc<SourceMetadata>,
 }
 
@@ -56,7 +56,7 @@ pub struct HistoryReader<'a> {
     keys: Mutex<Vec<(BundleId, HistoryKeys)>>,
     /// Limits the concurrent reads of key bundles, whose size is not known in advance.
     key_reads: Semaphore,
-decryptions: Semaphore,
+    decryptions: Semaphore,
     reads_max: usize,
     /// Whether a walk reads all of its backups.
     pub(super) is_exhaustive: bool,
@@ -72,7 +72,7 @@ impl<'a> HistoryReader<'a> {
             others: None,
             keys: Mutex::new(vec![(through.info().key_bundle, keys)]),
             key_reads: Semaphore::new(READS_AT_ONCE),
-decryptions: Semaphore::new(DECRYPTIONS_AT_ONCE),
+            decryptions: Semaphore::new(DECRYPTIONS_AT_ONCE),
             reads_max: READS_AT_ONCE,
             is_exhaustive: false,
         }
@@ -157,7 +157,7 @@ decryptions: Semaphore::new(DECRYPTIONS_AT_ONCE),
                 BundleExpectation::of(info.fleet, info.cluster).signed_by(keys.signer).with_id(id);
             let work = move || open_manifest_view(&bytes, &keys, &expect, wanted);
             let _permit = self.decryptions.acquire().await;
-self.through.env().blocking("inspect a manifest", work).await
+            self.through.env().blocking("inspect a manifest", work).await
         };
         for (_, keys) in self.with_loaded_keys(|all| all.clone()).into_iter().rev() {
             match open(keys).await? {
@@ -281,7 +281,7 @@ self.through.env().blocking("inspect a manifest", work).await
         let bytes =
             read_all(&**self.through.store(), range.bundle, range.offset, range.length).await?;
         let _permit = self.decryptions.acquire().await;
-self.through.decrypt_range(range, bytes, Arc::clone).await
+        self.through.decrypt_range(range, bytes, Arc::clone).await
     }
 }
 
@@ -322,5 +322,5 @@ fn open_manifest_view(
     let (source_statuses, metadata) =
         (opened.manifest.source_statuses, Arc::new(opened.manifest.metadata));
     let (signer, readings) = (keys.signer, opened.manifest.readings);
-Ok(ManifestView { claims, signer, predecessor, source_statuses, readings, items, metadata })
+    Ok(ManifestView { claims, signer, predecessor, source_statuses, readings, items, metadata })
 }

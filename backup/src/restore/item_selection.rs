@@ -143,7 +143,9 @@ impl RestoreItemSelection {
 
     /// Returns whether an item other than the root of a source passes every criterion that needs no content.
     pub fn matches_path(&self, item: &Item, manifest: &Manifest) -> bool {
-        !item.key.path.is_empty() && self.matches_name(item) && self.matches_patterns(item, manifest)
+        !item.key.path.is_empty()
+            && self.matches_name(item)
+            && self.matches_patterns(item, manifest)
     }
 
     fn matches_patterns(&self, item: &Item, manifest: &Manifest) -> bool {
@@ -154,7 +156,7 @@ impl RestoreItemSelection {
     /// Returns the manifest indexes of the items that pass all criteria. Directories count only if
     /// there are include patterns.
     #[proto::boxed]
-pub async fn matching_indexes(
+    pub async fn matching_indexes(
         &self,
         backup: &OpenedBackup,
     ) -> Result<Vec<usize>, BackupReadError> {

@@ -74,7 +74,7 @@ pub trait RestoreTarget {
     ) -> Option<RestoreStep<'a, Box<dyn TargetRestore + 'a>>> {
         None
     }
-    }
+}
 
 /// One target's part of a restore. The steps are called in the order in which they are declared.
 pub trait TargetRestore {

@@ -28,14 +28,15 @@ pub fn namespace_name(item: &Item) -> Option<&str> {
 }
 
 impl Timeline {
-/// Returns whether an item is this Namespace, or an object in it.
+    /// Returns whether an item is this Namespace, or an object in it.
     pub fn is_in_namespace(&self, item: &Item, namespace: &Item) -> bool {
         let kind = (self.rules.kind_of_object)(item);
         item.key.source == namespace.key.source
-            && kind.is_some_and(|it| (it.loss.place)(&item.key.path).namespace() == namespace_name(namespace))
+            && kind.is_some_and(|it| {
+                (it.loss.place)(&item.key.path).namespace() == namespace_name(namespace)
+            })
     }
-
-    }
+}
 
 /// The deletion of a namespace with its contents, or other deletions in one source that followed each
 /// other closely.
@@ -65,11 +66,16 @@ impl<'t> Event<'t> {
         let (first, last) = (&self.versions[0], &self.versions[self.versions.len() - 1]);
         let is_related = |pair: &&ItemPair| match self.namespace {
             Some(namespace) => timeline.is_in_namespace(&pair.item, namespace),
-            None => (&pair.item.key.source, pair.item.kind) == (&last.item.key.source, last.item.kind),
+            None => {
+                (&pair.item.key.source, pair.item.kind) == (&last.item.key.source, last.item.kind)
+            }
         };
         let is_edit = |step: &&TimelineStep| {
-            let pairs = step.pairs.iter().filter(|it| !it.item.key.path.is_empty()).filter(is_related);
-            let is_removal = |it: &&ItemPair| it.change == ItemChangeKind::Deleted || (timeline.rules.is_deleted)(&it.item);
+            let pairs =
+                step.pairs.iter().filter(|it| !it.item.key.path.is_empty()).filter(is_related);
+            let is_removal = |it: &&ItemPair| {
+                it.change == ItemChangeKind::Deleted || (timeline.rules.is_deleted)(&it.item)
+            };
             let removals = pairs.clone().filter(is_removal).count();
             pairs.count() >= (2 * removals).max(1)
         };
@@ -92,8 +98,7 @@ impl<'t> Event<'t> {
     pub fn is_teardown(&self, timeline: &Timeline) -> bool {
         let is_container = |item: &Item| {
             let rules = (timeline.rules.kind_of_object)(item).and_then(|it| it.loss.objects);
-            rules.and_then(|it| (it.role)(&item.key.path))
-                == Some(ObjectRole::Container)
+            rules.and_then(|it| (it.role)(&item.key.path)) == Some(ObjectRole::Container)
         };
         let mut missing = self.versions.iter().filter(|it| it.aftermath == Aftermath::Missing);
         missing.clone().count() >= TEARDOWN_ITEMS || missing.any(|it| is_container(it.item))
@@ -122,25 +127,34 @@ pub struct BeforeDeletion<'t> {
 
 impl<'t> ItemHistories<'t> {
     /// Groups the deletions among `versions`, newest first. Directories are left out.
-    pub fn events<'v>(&self, versions: impl IntoIterator<Item = &'v LostVersion<'t>>) -> Vec<Event<'t>>
+    pub fn events<'v>(
+        &self,
+        versions: impl IntoIterator<Item = &'v LostVersion<'t>>,
+    ) -> Vec<Event<'t>>
     where
         't: 'v,
     {
         let time = |it: &LostVersion<'_>| self.timeline.time(it.shown);
-        let is_deletion = |it: &&LostVersion<'_>| it.successor.is_none() && it.item.kind != ItemKind::Directory;
+        let is_deletion =
+            |it: &&LostVersion<'_>| it.successor.is_none() && it.item.kind != ItemKind::Directory;
         let mut rest = Vec::from_iter(versions.into_iter().filter(is_deletion).cloned());
         rest.sort_by_key(|it| (&it.item.key.source, Reverse(it.shown)));
         let namespaces = rest.iter().filter(|it| namespace_name(it.item).is_some());
         let mut events: Vec<Event<'t>> = Vec::new();
         for (namespace, shown) in Vec::from_iter(namespaces.map(|it| (it.item, it.shown))) {
             let until = self.timeline.time(shown);
-            let earlier = events.iter().rfind(|it| it.namespace.is_some_and(|it| it.key == namespace.key));
-            let earliest = earlier.map(|it| LogTime::from_millis(it.until.as_millis() + 1).min(until));
+            let earlier =
+                events.iter().rfind(|it| it.namespace.is_some_and(|it| it.key == namespace.key));
+            let earliest =
+                earlier.map(|it| LogTime::from_millis(it.until.as_millis() + 1).min(until));
             let since = until.minus_millis(PAUSE_MILLIS).max(earliest.unwrap_or_default());
             // If an item was deleted twice, only its last deletion belongs to that of the namespace.
             let mut keys = HashSet::new();
             let is_inside = |it: &mut LostVersion<'t>| {
-                it.shown >= shown && time(it) >= since && self.timeline.is_in_namespace(it.item, namespace) && keys.insert(&it.item.key)
+                it.shown >= shown
+                    && time(it) >= since
+                    && self.timeline.is_in_namespace(it.item, namespace)
+                    && keys.insert(&it.item.key)
             };
             rest.reverse();
             let mut versions = Vec::from_iter(rest.extract_if(.., is_inside));
@@ -150,7 +164,9 @@ impl<'t> ItemHistories<'t> {
         }
         // A second deletion of an item starts another event.
         let mut keys = HashSet::<&ItemKey>::new();
-        for versions in rest.chunk_by(|a, b| (&a.item.key.source, a.shown) == (&b.item.key.source, b.shown)) {
+        for versions in
+            rest.chunk_by(|a, b| (&a.item.key.source, a.shown) == (&b.item.key.source, b.shown))
+        {
             let (source, until) = (&versions[0].item.key.source, time(&versions[0]));
             match events.last_mut().filter(|it| {
                 it.namespace.is_none()
@@ -164,7 +180,12 @@ impl<'t> ItemHistories<'t> {
                 }
                 None => {
                     keys.clear();
-                    events.push(Event { versions: versions.to_vec(), namespace: None, since: until, until });
+                    events.push(Event {
+                        versions: versions.to_vec(),
+                        namespace: None,
+                        since: until,
+                        until,
+                    });
                 }
             }
             keys.extend(versions.iter().map(|it| &it.item.key));
@@ -192,7 +213,8 @@ impl<'t> ItemHistories<'t> {
                     && helm_revision(&item.key.path).is_none()
             };
             let own = self.runs.values().filter(|runs| runs.iter().any(|it| is_in(it.item, part)));
-            let own = Vec::from_iter(own.filter(|it| counts(it[0].item)).map(|it| self.live_runs(it)));
+            let own =
+                Vec::from_iter(own.filter(|it| counts(it[0].item)).map(|it| self.live_runs(it)));
             let removes_half = |event: &Event<'t>| {
                 let runs = own.iter().filter_map(|runs| run_at(runs, event.versions[0].shown + 1));
                 let size = runs.filter(|it| timeline.is_live(it) && is_in(it.item, part)).count();
@@ -200,16 +222,21 @@ impl<'t> ItemHistories<'t> {
             };
             let mut events = self.events(versions.iter().filter(|it| is_in(it.item, part)));
             events.retain(|it| it.namespace.is_some() || removes_half(it));
-            latest.extend(events.first().filter(|it| it.is_open(timeline)).map(|it| (part, it.clone())));
+            latest.extend(
+                events.first().filter(|it| it.is_open(timeline)).map(|it| (part, it.clone())),
+            );
             open.extend(events.into_iter().filter(|it| it.is_open(timeline)));
         }
         // A part that exists again does not justify an older version of a part that is missing.
-        let is_missing = |event: &Event<'_>| event.versions.iter().any(|it| it.aftermath == Aftermath::Missing);
-        let (part, event) = latest.into_iter().max_by_key(|it| (is_missing(&it.1), it.1.before(timeline)))?;
+        let is_missing =
+            |event: &Event<'_>| event.versions.iter().any(|it| it.aftermath == Aftermath::Missing);
+        let (part, event) =
+            latest.into_iter().max_by_key(|it| (is_missing(&it.1), it.1.before(timeline)))?;
         let place = event.before(timeline);
         let is_lacking = |it: &LostVersion<'_>| {
             let kept = place.and_then(|place| run_at(&self.runs[&it.item.key], place));
-            !it.is_back() && !kept.is_some_and(|run| timeline.is_live(run) && run.item.same_value(it.item))
+            !it.is_back()
+                && !kept.is_some_and(|run| timeline.is_live(run) && run.item.same_value(it.item))
         };
         open.retain(|it| it.start(timeline) != place && it.versions.iter().any(is_lacking));
         open.sort_by_key(|it| Reverse(it.until));

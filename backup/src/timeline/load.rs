@@ -160,8 +160,10 @@ impl<'t> LostItems<'t> {
     /// Finds the state before the deletion of the selection. See [`ItemHistories::before_deletion`].
     #[proto::boxed]
     pub async fn before_deletion(&self) -> Result<Option<BeforeDeletion<'t>>> {
-        let (deletions, parts) = (Vec::from_iter(self.deletions().cloned()), self.selection.parts.len());
-        let found = self.histories.before_deletion(&deletions, parts, &|item, part| self.is_in(item, part));
+        let (deletions, parts) =
+            (Vec::from_iter(self.deletions().cloned()), self.selection.parts.len());
+        let found =
+            self.histories.before_deletion(&deletions, parts, &|item, part| self.is_in(item, part));
         let Some(mut found) = found else { return Ok(None) };
         // `helm uninstall` first marks the release's record, which `--keep-history` then leaves behind.
         let period = found.event.since.minus_millis(SPOILED_MILLIS)..=found.event.until;
@@ -188,15 +190,19 @@ impl<'t> LostItems<'t> {
     ) -> Result<Vec<&'t Item>> {
         let timeline = self.histories.timeline;
         let mut versions = timeline.other_versions(gap, &|it| wanted(it) && self.is_selected(it));
-        versions.retain(|it| !self.is_routine(it.new) && (it.new.size > 0 || it.new.kind != ItemKind::File));
+        versions.retain(|it| {
+            !self.is_routine(it.new) && (it.new.size > 0 || it.new.kind != ItemKind::File)
+        });
         let needs_content = |it: &mut OtherVersion<'_>| {
             let [old, new] = [gap.before, it.place].map(|at| &timeline.backups[at].info);
             it.old.is_some_and(|item| {
-                self.rules_of(item).is_some() || !have_same_keys(old, new) && item.size == it.new.size
+                self.rules_of(item).is_some()
+                    || !have_same_keys(old, new) && item.size == it.new.size
             })
         };
         let compared = Vec::from_iter(versions.extract_if(.., needs_content));
-        let pairs = compared.iter().map(|it| [(gap.before, it.old.unwrap_or(it.new)), (it.place, it.new)]);
+        let pairs =
+            compared.iter().map(|it| [(gap.before, it.old.unwrap_or(it.new)), (it.place, it.new)]);
         for (version, sides) in compared.iter().zip(self.pairs(pairs.collect()).await?) {
             let is_equal = sides.as_ref().is_some_and(|[old, new]| !old.is_empty() && old == new);
             versions.extend((!is_equal && !self.is_spoiled(version.new, sides)).then_some(version));
@@ -206,15 +212,24 @@ impl<'t> LostItems<'t> {
 
     /// Reads the old and the new content of each change, if both are readable.
     #[proto::boxed]
-    pub async fn sides(&self, changes: &[&LostVersion<'t>]) -> Result<Vec<Option<[ItemPlaintext; 2]>>> {
-        let pair = |it: &&LostVersion<'t>| [(it.shown + 1, it.item), (it.shown, it.successor.unwrap_or(it.item))];
+    pub async fn sides(
+        &self,
+        changes: &[&LostVersion<'t>],
+    ) -> Result<Vec<Option<[ItemPlaintext; 2]>>> {
+        let pair = |it: &&LostVersion<'t>| {
+            [(it.shown + 1, it.item), (it.shown, it.successor.unwrap_or(it.item))]
+        };
         self.pairs(changes.iter().map(pair).collect()).await
     }
 
-    async fn pairs(&self, pairs: Vec<[(usize, &Item); 2]>) -> Result<Vec<Option<[ItemPlaintext; 2]>>> {
+    async fn pairs(
+        &self,
+        pairs: Vec<[(usize, &Item); 2]>,
+    ) -> Result<Vec<Option<[ItemPlaintext; 2]>>> {
         let items = Vec::from_iter(pairs.into_iter().flatten().map(|it| self.located(it)));
         let mut contents = self.reader.contents(&items).await?.into_iter().map(|it| it.ok());
-        Ok(std::iter::from_fn(|| Some(contents.next()?.zip(contents.next()?).map(Into::into))).collect())
+        Ok(std::iter::from_fn(|| Some(contents.next()?.zip(contents.next()?).map(Into::into)))
+            .collect())
     }
 
     fn located<'i>(&self, (place, item): (usize, &'i Item)) -> (&'t BackupInfo, &'i Item) {
@@ -252,17 +267,28 @@ impl<'t> LostItems<'t> {
         for (deleted, version) in self.versions.iter().enumerate() {
             if version.successor.is_none() && self.rules_of(version.item).is_some() {
                 let earlier = self.versions[..deleted].iter().enumerate().rev();
-                let earlier = earlier.take_while(|(_, it)| it.item.key == version.item.key && it.successor.is_some());
-                steps.extend(earlier.take(SPOILING_STEPS_MAX).map(|(changed, _)| (deleted, changed)));
+                let earlier = earlier.take_while(|(_, it)| {
+                    it.item.key == version.item.key && it.successor.is_some()
+                });
+                steps.extend(
+                    earlier.take(SPOILING_STEPS_MAX).map(|(changed, _)| (deleted, changed)),
+                );
             }
         }
-        let contents = self.sides(&Vec::from_iter(steps.iter().map(|it| &self.versions[it.1]))).await?;
+        let contents =
+            self.sides(&Vec::from_iter(steps.iter().map(|it| &self.versions[it.1]))).await?;
         let mut finished = None;
         for ((deleted, changed), sides) in steps.into_iter().zip(contents) {
             let LostVersion { item, places, aftermath, .. } = self.versions[changed].clone();
             if finished != Some(deleted) && self.is_spoiled(item, sides) {
                 let version = &mut self.versions[deleted];
-                *version = LostVersion { item, places, aftermath, precedes_spoiling: true, ..version.clone() };
+                *version = LostVersion {
+                    item,
+                    places,
+                    aftermath,
+                    precedes_spoiling: true,
+                    ..version.clone()
+                };
             } else {
                 finished = Some(deleted);
             }
@@ -280,7 +306,9 @@ impl<'t> LostItems<'t> {
         let (recreated, pairs): (Vec<_>, Vec<_>) = recreated.unzip();
         for ((index, rules), sides) in recreated.into_iter().zip(self.pairs(pairs).await?) {
             let version = &mut self.versions[index];
-            if sides.is_some_and(|[old, new]| (rules.is_restored)(&version.item.key.path, &old, &new)) {
+            if sides
+                .is_some_and(|[old, new]| (rules.is_restored)(&version.item.key.path, &old, &new))
+            {
                 version.aftermath = Aftermath::Same;
             }
         }
@@ -290,7 +318,9 @@ impl<'t> LostItems<'t> {
             let key = &version.item.key;
             if reattached == Some(key) {
                 version.aftermath = Aftermath::Same;
-            } else if key.path.starts_with(b"core/PersistentVolumeClaim/") && version.aftermath == Aftermath::Same {
+            } else if key.path.starts_with(b"core/PersistentVolumeClaim/")
+                && version.aftermath == Aftermath::Same
+            {
                 reattached = Some(key);
             }
         }
@@ -304,11 +334,15 @@ impl<'t> LostItems<'t> {
             return Ok(());
         }
         let runs = self.histories.runs.values().flatten();
-        let runs = runs.filter(|it| it.change != ItemChangeKind::Deleted && self.selection.matches_name(it.item));
+        let runs = runs.filter(|it| {
+            it.change != ItemChangeKind::Deleted && self.selection.matches_name(it.item)
+        });
         let items = Vec::from_iter(runs.map(|it| self.located((it.first, it.item))));
-        let passes = |content: &[u8]| parts.iter().map(|it| it.choice.matches_content(content)).collect();
+        let passes =
+            |content: &[u8]| parts.iter().map(|it| it.choice.matches_content(content)).collect();
         let results = self.reader.map_contents(&items, passes).await?;
-        self.passes = items.iter().zip(results).map(|(it, passes)| (address(it.1), passes.ok())).collect();
+        self.passes =
+            items.iter().zip(results).map(|(it, passes)| (address(it.1), passes.ok())).collect();
         for version in std::mem::take(&mut self.versions) {
             if self.is_selected(version.item) {
                 self.versions.push(version);

@@ -128,7 +128,10 @@ impl<'t> ItemHistories<'t> {
     /// Returns whether any object was ever terminating.
     pub(super) fn has_terminating(&self) -> bool {
         let is_object = |item| (self.timeline.rules.kind_of_object)(item).is_some();
-        self.runs.values().flatten().any(|it| is_object(it.item) && self.timeline.is_terminating(it))
+        self.runs
+            .values()
+            .flatten()
+            .any(|it| is_object(it.item) && self.timeline.is_terminating(it))
     }
 
     /// Returns whether an object comes and goes in normal operation, as a Job does.
@@ -152,7 +155,9 @@ impl<'t> ItemHistories<'t> {
 
     /// Returns the backups in which an object's namespace, CRD or owner was terminating.
     fn doomed(&self, item: &Item, depth: usize) -> Vec<RangeInclusive<usize>> {
-        let Some(kind) = (self.timeline.rules.kind_of_object)(item).filter(|_| depth < OWNER_DEPTH_MAX) else {
+        let Some(kind) =
+            (self.timeline.rules.kind_of_object)(item).filter(|_| depth < OWNER_DEPTH_MAX)
+        else {
             return Vec::new();
         };
         let owners = self.owners.get(&item.key).into_iter().flatten().cloned();
@@ -163,7 +168,9 @@ impl<'t> ItemHistories<'t> {
                 continue;
             };
             places.extend(
-                runs.iter().filter(|run| self.timeline.is_terminating(run)).map(|run| run.last..=run.first),
+                runs.iter()
+                    .filter(|run| self.timeline.is_terminating(run))
+                    .map(|run| run.last..=run.first),
             );
             places.extend(self.doomed(runs[0].item, depth + 1));
         }
@@ -234,57 +241,64 @@ impl<'t> ItemHistories<'t> {
     pub fn lost_versions_of(&self, listed: &ItemRuns<'t>) -> Vec<LostVersion<'t>> {
         let (timeline, mut all) = (self.timeline, Vec::new());
         let is_live = |run: &ItemVersionRun<'_>| timeline.is_live(run);
-            let runs = self.live_runs(listed);
-            let lifetimes = self.lifetimes(&runs);
-            // The versions of the item since it last appeared, newest first.
-            let is_present = lifetimes.last().is_some_and(|it| it.deleted.is_none());
-            let since = lifetimes.iter().rev().find_map(|it| it.deleted).unwrap_or(usize::MAX);
-            let present = Vec::from_iter(runs.iter().filter(|run| is_present && run.first < since && is_live(run)));
+        let runs = self.live_runs(listed);
+        let lifetimes = self.lifetimes(&runs);
+        // The versions of the item since it last appeared, newest first.
+        let is_present = lifetimes.last().is_some_and(|it| it.deleted.is_none());
+        let since = lifetimes.iter().rev().find_map(|it| it.deleted).unwrap_or(usize::MAX);
+        let present = Vec::from_iter(
+            runs.iter().filter(|run| is_present && run.first < since && is_live(run)),
+        );
         // The newest run with each value, so that an item with many versions needs no quadratic search.
-        let newest = HashMap::<_, _>::from_iter(present.iter().rev().map(|it| (value_id(it.item), it.first)));
+        let newest = HashMap::<_, _>::from_iter(
+            present.iter().rev().map(|it| (value_id(it.item), it.first)),
+        );
         let lost = |run: &ItemVersionRun<'t>, shown: usize| {
             let aftermath = match present.first().filter(|it| it.first <= shown) {
                 None => Aftermath::Missing,
                 Some(current) if current.item.same_value(run.item) => Aftermath::Same,
-                Some(_) if newest.get(&value_id(run.item)).is_some_and(|it| *it <= shown) => Aftermath::Edited,
+                Some(_) if newest.get(&value_id(run.item)).is_some_and(|it| *it <= shown) => {
+                    Aftermath::Edited
+                }
                 Some(_) => Aftermath::Different,
             };
             // The backup that shows a secret as soft-deleted also has its last value.
-                let is_soft_deleted = run_at(listed, shown).is_some_and(|it| timeline.is_terminating(it));
-                let is_known = is_live(run)
-                    && (is_soft_deleted || self.timeline.undecrypted_after(run).is_none());
-                // Prefer the backups that read the item to those that carried it over.
-                let first = self.first_in_same_setting(run);
-                let is_read = |at: &usize| timeline.backups[*at].unknown(run.item).is_none();
-                let places = is_known.then(|| (run.last..=first).find(is_read).unwrap_or(run.last)..=first);
-                LostVersion {
-                    item: run.item,
-                    places,
-                    shown,
-                    gone: None,
-                    successor: None,
-                    aftermath,
-                    current: present.first().map(|it| (it.last, it.item)),
-                    precedes_spoiling: false,
-                }
+            let is_soft_deleted =
+                run_at(listed, shown).is_some_and(|it| timeline.is_terminating(it));
+            let is_known =
+                is_live(run) && (is_soft_deleted || self.timeline.undecrypted_after(run).is_none());
+            // Prefer the backups that read the item to those that carried it over.
+            let first = self.first_in_same_setting(run);
+            let is_read = |at: &usize| timeline.backups[*at].unknown(run.item).is_none();
+            let places =
+                is_known.then(|| (run.last..=first).find(is_read).unwrap_or(run.last)..=first);
+            LostVersion {
+                item: run.item,
+                places,
+                shown,
+                gone: None,
+                successor: None,
+                aftermath,
+                current: present.first().map(|it| (it.last, it.item)),
+                precedes_spoiling: false,
+            }
+        };
+
+        for lifetime in &lifetimes {
+            let Some((shown, run)) = lifetime.deleted.zip(run_at(&runs, lifetime.last)) else {
+                continue;
             };
-            
-            for lifetime in &lifetimes {
-                let Some((shown, run)) = lifetime.deleted.zip(run_at(&runs, lifetime.last)) else {
-                    continue;
-                };
-                let removal = listed
-                    .iter()
-                    .rfind(|it| it.first <= shown && it.change == ItemChangeKind::Deleted);
-                all.push(LostVersion { gone: removal.map(|it| it.first), ..lost(run, shown) });
+            let removal =
+                listed.iter().rfind(|it| it.first <= shown && it.change == ItemChangeKind::Deleted);
+            all.push(LostVersion { gone: removal.map(|it| it.first), ..lost(run, shown) });
+        }
+        for [new, old] in runs.array_windows() {
+            if is_live(new) && is_live(old) && !new.item.same_value(old.item) {
+                all.push(LostVersion { successor: Some(new.item), ..lost(old, new.first) });
             }
-            for [new, old] in runs.array_windows() {
-                if is_live(new) && is_live(old) && !new.item.same_value(old.item) {
-                    all.push(LostVersion { successor: Some(new.item), ..lost(old, new.first) });
-                }
-            }
-            all.sort_by_key(|it| std::cmp::Reverse(it.shown));
-all
+        }
+        all.sort_by_key(|it| std::cmp::Reverse(it.shown));
+        all
     }
 }
 
@@ -295,8 +309,11 @@ fn value_id(item: &Item) -> (Vec<BlobId>, Vec<&[u8]>) {
         Piece::Hole { .. } => None,
     };
     // A record is described by its attributes.
-    let attributes = item.xattrs.iter().filter(|_| item.kind == ItemKind::Record).map(|it| &it.value[..]);
-    let value = item.record_value().map_or_else(|| attributes.chain([&item.link_target[..]]).collect(), |it| vec![it]);
+    let attributes =
+        item.xattrs.iter().filter(|_| item.kind == ItemKind::Record).map(|it| &it.value[..]);
+    let value = item
+        .record_value()
+        .map_or_else(|| attributes.chain([&item.link_target[..]]).collect(), |it| vec![it]);
     (item.content.iter().filter_map(id).collect(), value)
 }
 

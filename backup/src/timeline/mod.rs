@@ -26,8 +26,6 @@ use crate::history::{BackupItems, HistoryItemFilter, ItemChangeKind, ItemPair, L
 use crate::source::SourceKind;
 use crate::store::BackupInfo;
 
-type PathPrefixes = Vec<Vec<u8>>;
-
 /// What the timeline needs to know about the kinds of sources, which a manifest does not name.
 pub struct ItemRules {
     /// The kind of source that an API object comes from.
@@ -38,8 +36,8 @@ pub struct ItemRules {
     pub is_undecrypted: fn(&LayeredItems, &str) -> bool,
     /// The other items that are needed to render these changes, sorted.
     pub context_items: fn(&[ItemPair], &LayeredItems) -> Vec<Item>,
-    /// The paths of the objects that an incomplete source could not list, according to its metadata.
-    pub unlisted: fn(&[u8], Vec<&[u8]>) -> PathPrefixes,
+    /// The path prefixes of the objects that an incomplete source could not list, according to its metadata.
+    pub unlisted: fn(&[u8]) -> Vec<Vec<u8>>,
 }
 
 /// Returns whether an item describes something inside a snapshot.
@@ -142,10 +140,10 @@ pub struct Timeline {
 impl Timeline {
     /// Creates an empty timeline.
     pub fn new(wanted: HistoryItemFilter, rules: &'static ItemRules) -> Self {
-Self {
-rules,
-unreadable: Vec::new(),
-unselected: HashSet::new(),
+        Self {
+            rules,
+            unreadable: Vec::new(),
+            unselected: HashSet::new(),
             backups: Vec::new(),
             steps: Vec::new(),
             metadata: Vec::new(),
@@ -193,7 +191,8 @@ unselected: HashSet::new(),
         for pairs in step.pairs.chunk_by(|a, b| a.item.key.source == b.item.key.source) {
             let kind = pairs.iter().find_map(|it| (self.rules.kind_of_object)(&it.item));
             let [new, old] = [newer, older].map(|it| it.get(&pairs[0].item.key.source));
-            if let (Some(rules), Some(new), Some(old)) = (kind.and_then(|it| it.loss.objects), new, old)
+            if let (Some(rules), Some(new), Some(old)) =
+                (kind.and_then(|it| it.loss.objects), new, old)
                 && (rules.selection)(new) != (rules.selection)(old)
             {
                 let selects = (rules.selects)(new);

@@ -110,13 +110,13 @@ impl BackupMetadata {
         let undecrypted = sources.filter(|it| (rules.is_undecrypted)(items, it)).cloned().collect();
         // Older releases record no readings. They watched Kubernetes, and read a sole source in every backup.
         let derived = source_statuses.iter().map(|status| {
-            let own = || items.of_source(&status.source);
-            let is_watched = own().take(2).any(|it| it.kind == ItemKind::Object);
+            let is_watched =
+                items.of_source(&status.source).take(2).any(|it| it.kind == ItemKind::Object);
             let is_read = is_watched || source_statuses.len() == 1;
             let (is_read, unread) = match (&status.state, metadata.get(&status.source)) {
                 (Completeness::Complete, _) => (is_read, Vec::new()),
                 (Completeness::Incomplete(_), Some(data)) if is_watched => {
-                    (true, (rules.unlisted)(data, own().map(|it| &it.key.path[..]).collect()))
+                    (true, (rules.unlisted)(data))
                 }
                 (Completeness::Incomplete(_), _) => (is_read, vec![Vec::new()]),
                 (Completeness::Failed(_), _) => (false, vec![Vec::new()]),
@@ -156,20 +156,22 @@ impl BackupMetadata {
         time.minus_millis(taken_ms.millis_since(committed_ms)).min(committed_ms)
     }
 
+    /// Returns when a source was read by the agent's clock, if that is known.
+    fn read_ms(&self, source: &str) -> Option<LogTime> {
+        // An agent that skips a source does not state that the backup is unchanged.
+        if self.info.is_unchanged() && !self.is_derived && self.was_read(source) {
+            return Some(self.info.taken_ms);
+        }
+        self.record(source).map(|it| it.read_ms).filter(|it| it.as_millis() > 0)
+    }
+
     /// Returns when the items of a source were read.
     pub fn reading(&self, source: &str) -> Reading {
-        let record = self.record(source);
-        let time = match record.map(|it| it.read_ms) {
-            // An agent that skips a source does not state that the backup is unchanged.
-            Some(_) if self.info.is_unchanged() && !self.is_derived && self.was_read(source) => {
-                Some(self.info.taken_ms)
-            }
-            time => time.filter(|it| it.as_millis() > 0),
-        };
+        let time = self.read_ms(source);
         Reading {
             time: self.log_time(time.unwrap_or(self.info.taken_ms)),
             is_exact: time.is_some(),
-            is_watched: record.is_some_and(|it| it.is_watched),
+            is_watched: self.record(source).is_some_and(|it| it.is_watched),
         }
     }
 
@@ -180,7 +182,6 @@ impl BackupMetadata {
 
     /// Returns why the backup's reading proves nothing about an item.
     pub fn unknown(&self, item: &Item) -> Option<Reason> {
-        
         match self.source_status(&item.key.source) {
             None => Some(Reason::NotSelected),
             Some(Completeness::Failed(_)) => Some(Reason::Failed),
@@ -198,11 +199,15 @@ impl BackupMetadata {
 impl Timeline {
     /// Returns whether the backup `later` has a newer reading of a source than the backup `place`.
     fn is_read_again(&self, source: &str, place: usize, later: usize) -> bool {
-        let [old, new] = [place, later].map(|at| self.backups[at].reading(source));
+        let (old, new) = (&self.backups[place], &self.backups[later]);
+        let known = old.read_ms(source).unwrap_or(old.info.taken_ms);
         let steps = &self.steps[self.steps.partition_point(|it| it.newer < later)..];
-        let mut pairs = steps.iter().take_while(|it| it.newer == later).flat_map(|it| &it.pairs);
-        self.backups[later].was_read(source)
-            && (new.is_exact && new.time > old.time || pairs.any(|it| it.item.key.source == source))
+        let mut pairs = steps.iter().take_while(|it| it.newer < place).flat_map(|it| &it.pairs);
+        // The agent's clock may have been set back.
+        let is_later = |time| time > known || old.read_ms(source).is_some_and(|old| old != time);
+        new.was_read(source)
+            && (new.read_ms(source).is_some_and(is_later)
+                || pairs.any(|it| it.item.key.source == source))
     }
 
     /// Returns the gap until the next reading of a source that shows the state of all `items`, or else until
@@ -216,8 +221,11 @@ impl Timeline {
         let (old, new) = (&self.backups[place], &self.backups[after]);
 
         let numbers = old.info.sequence..new.info.sequence;
-        let reason = if !(after..place).any(|at| self.follows_gap(at)) {
-            let failed = || (after..place).any(|at| !self.backups[at].was_read(source));
+        // Even a missing unchanged backup matters, because a watch vouches only for the time since that one.
+        let is_contiguous =
+            new.info.sequence.get() - old.info.sequence.get() == (place - after) as u64;
+        let reason = if is_contiguous {
+            let failed = || (after..=place).any(|at| !self.backups[at].was_read(source));
             (after..=place)
                 .find_map(unknown)
                 .or_else(|| failed().then_some(Reason::Failed))
@@ -229,10 +237,17 @@ impl Timeline {
         };
         // An unchanged backup has the times of an earlier one.
         let has_own_times = !new.info.is_unchanged() || new.is_derived;
-        let watch = new.record(source).filter(|it| it.is_watched && has_own_times && reason.is_none());
+        let watch =
+            new.record(source).filter(|it| it.is_watched && has_own_times && reason.is_none());
         let (read, until) = (old.reading(source).time, new.reading(source).time);
         let from = watch.map_or(read, |it| new.log_time(it.same_until_ms).max(read));
-        Some(Gap { reason: reason.unwrap_or(Reason::NotWatched), from, until, before: place, after })
+        Some(Gap {
+            reason: reason.unwrap_or(Reason::NotWatched),
+            from,
+            until,
+            before: place,
+            after,
+        })
     }
 
     /// Returns the versions of the `wanted` items that first appear within a gap or at its end.

@@ -253,8 +253,12 @@ fn try_parse_cli(arguments: &[OsString]) -> std::result::Result<Cli, clap::Error
 
 /// Parses the words of a `restore` command that an error has offered.
 pub(crate) fn parse_restore(words: Vec<String>) -> client::Result<restore::RestoreArgs> {
-    let arguments = Vec::from_iter(["strongroom".to_owned()].into_iter().chain(words).map(OsString::from));
-    match try_parse_cli(&arguments).map_err(|error| client::Error::usage(help::render(&error)))?.command {
+    let arguments =
+        Vec::from_iter(["strongroom".to_owned()].into_iter().chain(words).map(OsString::from));
+    match try_parse_cli(&arguments)
+        .map_err(|error| client::Error::usage(help::render(&error)))?
+        .command
+    {
         Command::Restore(restore) => Ok(*restore),
         _ => Err(client::Error::usage("the command is not a restore")),
     }

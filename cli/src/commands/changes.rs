@@ -11,7 +11,7 @@ use client::backup::{
     BurstView, ChangeView, ChangesRequest, ChangesView, ClusterChangesView, ErrorView, GroupView,
     NameFilter, NamespaceDeletionView, UnreadView,
 };
-use client::datetime::{TimeArgumentUsage};
+use client::datetime::TimeArgumentUsage;
 use client::shell::restore_command;
 use client::{Error, Result};
 

@@ -233,7 +233,13 @@ pub(crate) fn end_lines(
             let ages = restored.sources.iter().filter(|it| it.target == part.target());
             let ages: String = ages.map(|it| format!("; {}", it.summary(session))).collect();
             let backup = &restored.point;
-            text.push_str(&report_lines((backup, &ages), &destination(part), report, skipped, terminating));
+            text.push_str(&report_lines(
+                (backup, &ages),
+                &destination(part),
+                report,
+                skipped,
+                terminating,
+            ));
             let kept = part.extras().iter().filter(|extra| !extra.is_deleted).count() as u64;
             if kept > 0 {
                 let kept = count(kept, "item");
@@ -248,7 +254,9 @@ pub(crate) fn end_lines(
         text.push_str(&preview_lines(plan));
         if let Some(problem) = &restored.problem {
             text += &format!("the restore would stop: {}\n", plain(problem));
-            text.extend(restored.choices.iter().map(|it| crate::error::help_lines(&it.instruction())));
+            text.extend(
+                restored.choices.iter().map(|it| crate::error::help_lines(&it.instruction())),
+            );
         }
     }
     text
@@ -377,7 +385,7 @@ fn item_lines(report: &TargetReport) -> String {
 
 /// Renders the summary for one target.
 fn report_lines(
-(backup, ages): (&str, &str),
+    (backup, ages): (&str, &str),
     to: &str,
     report: &TargetReport,
     skipped: u64,

@@ -32,9 +32,9 @@ pub struct ShowView {
     pub trust: Option<TrustView>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub contents: Option<Vec<ItemListing>>,
-/// When each source was read, which only the decrypted backup shows.
-#[serde(skip_serializing_if = "Vec::is_empty")]
-pub readings: Vec<SourceAge>,
+    /// When each source was read, which only the decrypted backup shows.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub readings: Vec<SourceAge>,
     /// The error that names the lost items of a damaged file.
     #[serde(skip)]
     pub damage: Option<Error>,
@@ -61,9 +61,9 @@ pub async fn show(
         contents = Some(items.filter(|(item, _)| wanted(item)).map(|(_, shown)| shown).collect());
         (trust, damage) = (Some(TrustView::of(&opened)), require_intact(&opened).err());
         if !opened.is_safety_file() {
-readings = SourceAge::of_backup(&opened).await;
-}
-// A newer backup may have been committed since.
+            readings = SourceAge::of_backup(&opened).await;
+        }
+        // A newer backup may have been committed since.
         if let BackupLocation::Fleet { selector, .. } = &mut backup {
             *selector = BackupSelector::Sequence(opened.info().sequence);
         }

@@ -9,7 +9,8 @@ use backup::restore::{RestorePlan, assign_sources, incomplete_sources, read_piec
 use backup::store::RecencyClaim;
 use backup::text::escape::plain;
 use backup::timeline::{
-    BackupMetadata, Basis, GAP_MILLIS_DEFAULT, Gap, ItemHistories, LostItems, Reading, Reason, Timeline,
+    BackupMetadata, Basis, GAP_MILLIS_DEFAULT, Gap, ItemHistories, LostItems, Reading, Reason,
+    Timeline,
 };
 use bundle::{Item, ItemKey, ItemKind};
 use proto_types::{LogTime, count};
@@ -62,8 +63,15 @@ pub struct GapView {
 
 impl GapView {
     fn of(timeline: &Timeline, gap: &Gap) -> Self {
-        let [before, after] = [gap.before, gap.after].map(|at| timeline.backups[at].info.id().to_string());
-        Self { reason: gap.reason, from: datetime::rfc3339(gap.from), until: datetime::rfc3339(gap.until), before, after }
+        let [before, after] =
+            [gap.before, gap.after].map(|at| timeline.backups[at].info.id().to_string());
+        Self {
+            reason: gap.reason,
+            from: datetime::rfc3339(gap.from),
+            until: datetime::rfc3339(gap.until),
+            before,
+            after,
+        }
     }
 }
 
@@ -75,14 +83,25 @@ pub(crate) fn describe(source: &str, reading: Reading, session: &Session) -> Str
 
 fn when_read(source: &str, reading: Reading, session: &Session) -> String {
     let bound = if reading.is_exact { "" } else { "at or before " };
-    format!("{} last read {bound}{}", plain(source), datetime::local(reading.time, session.time_zone()))
+    format!(
+        "{} last read {bound}{}",
+        plain(source),
+        datetime::local(reading.time, session.time_zone())
+    )
 }
 
 /// Says until when the changes of a source are known, if that is well before the backup.
-pub(crate) fn lag_note(backup: &BackupMetadata, source: &str, zone: &jiff::tz::TimeZone) -> Option<String> {
+pub(crate) fn lag_note(
+    backup: &BackupMetadata,
+    source: &str,
+    zone: &jiff::tz::TimeZone,
+) -> Option<String> {
     let time = backup.reading(source).time;
     (backup.info.committed_ms.millis_since(time) > WATCH_DELAY_MILLIS).then(|| {
-        format!("source {source} was last read {}, so its later changes are unknown", datetime::local(time, zone))
+        format!(
+            "source {source} was last read {}, so its later changes are unknown",
+            datetime::local(time, zone)
+        )
     })
 }
 
@@ -93,7 +112,8 @@ pub(crate) fn metadata(opened: &OpenedBackup) -> BackupMetadata {
 
 impl SourceAge {
     fn new(source: &str, reading: Reading, basis: Basis) -> Self {
-        let (source, read, read_is_exact) = (source.to_owned(), datetime::rfc3339(reading.time), reading.is_exact);
+        let (source, read, read_is_exact) =
+            (source.to_owned(), datetime::rfc3339(reading.time), reading.is_exact);
         Self { source, read, read_is_exact, basis, gap: None, target: "", reading, requested: None }
     }
 
@@ -101,7 +121,9 @@ impl SourceAge {
     pub(crate) async fn of_backup(opened: &OpenedBackup) -> Vec<Self> {
         let (backup, mut ages) = (metadata(opened), Vec::new());
         for source in backup.source_statuses.iter().map(|it| &it.source) {
-            ages.push(Self::new(source, backup.reading(source), Basis::Named).refined(opened).await);
+            ages.push(
+                Self::new(source, backup.reading(source), Basis::Named).refined(opened).await,
+            );
         }
         ages
     }
@@ -122,7 +144,10 @@ impl SourceAge {
             let gap = gap.filter(|it| !is_watched(it)).map(|it| GapView::of(timeline, &it));
             let gap = gap.or_else(|| ages.remove(&**source)?.gap);
             let basis = if gap.is_some() { Basis::NoOtherVersion } else { Basis::Exact };
-            ages.insert(source, Self { gap, ..Self::new(source, timeline.backups[place].reading(source), basis) });
+            ages.insert(
+                source,
+                Self { gap, ..Self::new(source, timeline.backups[place].reading(source), basis) },
+            );
         }
         ages.into_values().collect()
     }
@@ -132,9 +157,11 @@ impl SourceAge {
         let (items, source) = (&opened.manifest().items, &self.source);
         let root = find_item(items, &ItemKey { source: source.clone(), path: Vec::new() });
         let is_server = !self.read_is_exact && root.and_then(SnapshotOrigin::of).is_some();
-        let snapshot = of_source(items, source).iter().filter(|_| is_server).find(|it| is_snapshot(it));
+        let snapshot =
+            of_source(items, source).iter().filter(|_| is_server).find(|it| is_snapshot(it));
         let Some(start) = snapshot.and_then(|it| it.content.get(..1)) else { return self };
-        let taken = read_pieces(opened, start).await.ok().and_then(|it| vault_format::time_taken(&it));
+        let taken =
+            read_pieces(opened, start).await.ok().and_then(|it| vault_format::time_taken(&it));
         let Some(time) = taken.map(|it| it.min(self.reading.time)) else { return self };
         let reading = Reading { time, is_exact: true, ..self.reading };
         Self { read: datetime::rfc3339(time), read_is_exact: true, reading, ..self }
@@ -144,8 +171,14 @@ impl SourceAge {
     pub fn summary(&self, session: &Session) -> String {
         let read = || when_read(&self.source, self.reading, session);
         match self.requested {
-            Some(_) if self.basis == Basis::Exact => format!("{}, and current at the requested time", read()),
-            Some(time) => format!("{} ({} before the requested time)", read(), datetime::age(self.reading.time, time)),
+            Some(_) if self.basis == Basis::Exact => {
+                format!("{}, and current at the requested time", read())
+            }
+            Some(time) => format!(
+                "{} ({} before the requested time)",
+                read(),
+                datetime::age(self.reading.time, time)
+            ),
             None => describe(&self.source, self.reading, session),
         }
     }
@@ -166,14 +199,17 @@ pub(super) async fn find(
     opened: &OpenedBackup,
     plan: &RestorePlan<'_>,
 ) -> Result<(Vec<SourceAge>, Option<Stop>)> {
-    let (manifest, choice, targets) = (opened.manifest(), &context.options.choice, &context.request.targets);
+    let (manifest, choice, targets) =
+        (opened.manifest(), &context.options.choice, &context.request.targets);
     let mut ages = match &context.versions {
         // These files have the time of their data as their own.
         _ if opened.info().is_server_file() || opened.is_safety_file() => Vec::new(),
         Some(versions) => {
             let (servers, mut ages) = (versions.server_backups(), Vec::new());
             for age in versions.ages.iter().cloned() {
-                let own = servers.iter().find(|it| it.1.choice.sources.iter().flatten().any(|it| *it == age.source));
+                let own = servers
+                    .iter()
+                    .find(|it| it.1.choice.sources.iter().flatten().any(|it| *it == age.source));
                 ages.push(match own {
                     Some((oldest, _)) => age.refined(oldest).await,
                     None => age,
@@ -184,7 +220,11 @@ pub(super) async fn find(
         None => {
             let mut ages = SourceAge::of_backup(opened).await;
             ages.retain(|it| plan.sources().contains(&it.source));
-            let is_selected = |age: &SourceAge| of_source(&manifest.items, &age.source).iter().any(|it| choice.matches_path(it, manifest));
+            let is_selected = |age: &SourceAge| {
+                of_source(&manifest.items, &age.source)
+                    .iter()
+                    .any(|it| choice.matches_path(it, manifest))
+            };
             let has_selected = ages.iter().any(is_selected);
             ages.retain(|it| !has_selected || is_selected(it));
             ages
@@ -192,7 +232,8 @@ pub(super) async fn find(
     };
     let assigned = assign_sources(manifest, None, targets);
     for age in &mut ages {
-        age.target = targets[assigned.iter().position(|it| it.contains(&age.source)).unwrap_or(0)].kind();
+        age.target =
+            targets[assigned.iter().position(|it| it.contains(&age.source)).unwrap_or(0)].kind();
     }
     let (requested, mut stop) = match opened.store().offered_as() {
         _ if context.versions.is_some() || context.backup.is_file() => return Ok((ages, None)),
@@ -217,7 +258,10 @@ pub(super) async fn find(
             _ if is_old && !context.facts.is_agent_known => "the state of the agent is unknown",
             _ => continue,
         };
-        context.session.observer().warn(&format!("{}, and may have changed since: {cause}", age.summary(context.session)));
+        context.session.observer().warn(&format!(
+            "{}, and may have changed since: {cause}",
+            age.summary(context.session)
+        ));
     }
     Ok((ages, stop))
 }
@@ -250,7 +294,11 @@ async fn compare_with_next_readings(
         let is_settled = |age: &SourceAge| {
             let (items, place) = (selected(&age.source), timeline.backups.len().saturating_sub(1));
             let gap = timeline.gap_after(place, &age.source, &items);
-            gap.is_some_and(|gap| items.iter().all(|it| timeline.backups[gap.after].unknown(it) != Some(Reason::Unlisted)))
+            gap.is_some_and(|gap| {
+                items
+                    .iter()
+                    .all(|it| timeline.backups[gap.after].unknown(it) != Some(Reason::Unlisted))
+            })
         };
         if size >= later.len() || ages.iter().all(is_settled) {
             break timeline;
@@ -265,32 +313,47 @@ async fn compare_with_next_readings(
     let (mut problems, mut choices) = (Vec::new(), Vec::new());
     for age in ages {
         let source = age.source.clone();
-        let Some(mut gap) = timeline.gap_after(place, &source, &selected(&source)) else { continue };
+        let Some(mut gap) = timeline.gap_after(place, &source, &selected(&source)) else {
+            continue;
+        };
         if !age.reading.is_watched {
             gap.from = gap.from.min(age.reading.time);
         }
         let mut others = lost.other_versions(&gap, &|it| it.key.source == source).await?;
-others.retain(|it| is_written(it));
-        let is_hidden = [gap.before, gap.after].iter().any(|at| timeline.backups[*at].is_undecrypted(&source));
+        others.retain(|it| is_written(it));
+        let is_hidden =
+            [gap.before, gap.after].iter().any(|at| timeline.backups[*at].is_undecrypted(&source));
         let allowed = request.allowed_gap_millis.unwrap_or(GAP_MILLIS_DEFAULT);
         age.basis = gap.basis(time, is_hidden || !others.is_empty(), allowed);
         age.gap = (age.basis != Basis::Exact).then(|| GapView::of(&timeline, &gap));
         let next = &timeline.backups[gap.after].info;
         let problem = match others.is_empty() {
             true => format!("it is unknown whether {} has other versions", next.id()),
-            false => format!("{} has another version of {}: {}", next.id(), count(others.len() as u64, "item"), titles(others)),
+            false => format!(
+                "{} has another version of {}: {}",
+                next.id(),
+                count(others.len() as u64, "item"),
+                titles(others)
+            ),
         };
         let problem = plain(&format!("{}. {problem}", age.describe(session)));
         if age.basis == Basis::Near {
             session.observer().warn(&problem);
         } else if age.basis == Basis::Gap {
             problems.push(problem);
-            choices.push(context.backup_choice(ChoiceReason::Gap, next, "from after the requested time"));
+            choices.push(context.backup_choice(
+                ChoiceReason::Gap,
+                next,
+                "from after the requested time",
+            ));
         }
     }
-    choices.insert(0, context.backup_choice(ChoiceReason::Gap, info, "from before the requested time"));
+    choices.insert(
+        0,
+        context.backup_choice(ChoiceReason::Gap, info, "from before the requested time"),
+    );
     choices[1..].sort_by(|a, b| a.description.cmp(&b.description));
-choices.dedup_by(|a, b| a.point == b.point);
+    choices.dedup_by(|a, b| a.point == b.point);
     Ok((!problems.is_empty()).then(|| Stop { problem: problems.join(". "), choices }))
 }
 
@@ -301,7 +364,9 @@ pub(super) async fn carried_over(
     plan: &RestorePlan<'_>,
 ) -> Result<Vec<Item>> {
     let mut sources = incomplete_sources(opened);
-    sources.retain(|it| plan.sources().contains(&it.source) && !plan.parts().any(|part| part.disproves(&it.reason)));
+    sources.retain(|it| {
+        plan.sources().contains(&it.source) && !plan.parts().any(|part| part.disproves(&it.reason))
+    });
     let carried = match &context.versions {
         Some(versions) => versions.carried.clone(),
         None if sources.is_empty() || opened.is_safety_file() => Vec::new(),
@@ -319,7 +384,9 @@ pub(super) async fn carried_over(
     };
     if !carried.is_empty() && context.request.mode != super::RestoreMode::Apply {
         let (number, names) = (count(carried.len() as u64, "item"), titles(&carried));
-        context.session.observer().warn(&format!("{number} may be outdated, because the agent could not read them: {names}"));
+        context.session.observer().warn(&format!(
+            "{number} may be outdated, because the agent could not read them: {names}"
+        ));
     }
     Ok(carried)
 }

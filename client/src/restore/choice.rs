@@ -6,7 +6,6 @@ use backup::timeline::{Event, Timeline};
 use proto_types::Code;
 use serde::Serialize;
 
-
 use super::when::{describe_event, item_flags};
 use super::{DeletionWindow, RestoreContext, When};
 use crate::backup::items::targets::target_args;
@@ -45,9 +44,20 @@ pub struct Choice {
 }
 
 impl Choice {
-    pub(super) fn new(reason: ChoiceReason, backup: &BackupInfo, description: &str, command: CommandLine) -> Self {
+    pub(super) fn new(
+        reason: ChoiceReason,
+        backup: &BackupInfo,
+        description: &str,
+        command: CommandLine,
+    ) -> Self {
         let (point, description) = (backup.id().to_string(), plain(description));
-        Self { reason, point, description, command: plain(&command.to_string()), args: command.into_words() }
+        Self {
+            reason,
+            point,
+            description,
+            command: plain(&command.to_string()),
+            args: command.into_words(),
+        }
     }
 
     /// Returns the advice, with the command on a line of its own.
@@ -58,7 +68,8 @@ impl Choice {
 
 /// Returns the error of a restore that has written nothing, because the user has to choose.
 pub(super) fn needed(problem: &str, choices: Vec<Choice>) -> Error {
-    Error::new(Code::ChoiceNeeded, format!("nothing was restored: {}", plain(problem))).with_choices(choices)
+    Error::new(Code::ChoiceNeeded, format!("nothing was restored: {}", plain(problem)))
+        .with_choices(choices)
 }
 
 impl RestoreContext<'_> {
@@ -66,7 +77,9 @@ impl RestoreContext<'_> {
     fn bare_command(&self) -> CommandLine {
         let words = shell::without_deletions(self.observer.command().into_words());
         let flags = ["--at", "--backup", "--allow-gap"];
-        DeletionWindow::remove_from(flags.into_iter().fold(CommandLine::new(words), CommandLine::without))
+        DeletionWindow::remove_from(
+            flags.into_iter().fold(CommandLine::new(words), CommandLine::without),
+        )
     }
 
     /// Returns the command that repeats this restore with the backup `id`.
@@ -77,16 +90,31 @@ impl RestoreContext<'_> {
     /// Returns the command that repeats this restore with the arguments of a [`DeletionWindow`].
     pub(super) fn window_command(&self, args: Vec<String>) -> CommandLine {
         let line = match self.request.when {
-            When::Deleted(_) | When::Loss(_) => DeletionWindow::remove_from(self.observer.command()).without("--backup"),
-            When::Location | When::BeforeDeletion => self.bare_command().without_switch("--partial"),
+            When::Deleted(_) | When::Loss(_) => {
+                DeletionWindow::remove_from(self.observer.command()).without("--backup")
+            }
+            When::Location | When::BeforeDeletion => {
+                self.bare_command().without_switch("--partial")
+            }
         };
         line.with_first(args)
     }
 
     /// Offers to repeat this restore with a backup. `what` follows its ID and time.
-    pub(super) fn backup_choice(&self, reason: ChoiceReason, backup: &BackupInfo, what: &str) -> Choice {
-        let (id, time) = (backup.id(), datetime::local(backup.committed_ms, self.session.time_zone()));
-        Choice::new(reason, backup, &format!("{id} of {time}, {what}"), self.backup_command(&id.to_string()))
+    pub(super) fn backup_choice(
+        &self,
+        reason: ChoiceReason,
+        backup: &BackupInfo,
+        what: &str,
+    ) -> Choice {
+        let (id, time) =
+            (backup.id(), datetime::local(backup.committed_ms, self.session.time_zone()));
+        Choice::new(
+            reason,
+            backup,
+            &format!("{id} of {time}, {what}"),
+            self.backup_command(&id.to_string()),
+        )
     }
 
     /// Offers to reverse each event, within the user's selection. Events whose items have no usable version
@@ -96,9 +124,11 @@ impl RestoreContext<'_> {
             let before = &timeline.backups[event.before(timeline)?].info;
             let (item, request) = (event.versions[0].item, &self.request);
             let mut args = DeletionWindow::of(event).to_args(&before.cluster_name);
-            let flags = if request.has_selection() { Vec::new() } else { item_flags(timeline, event) };
-// The window may also have the deletion of a namespace, which is an event of its own.
-            let others = events.iter().filter(|it| it.since <= event.until && event.since <= it.until);
+            let flags =
+                if request.has_selection() { Vec::new() } else { item_flags(timeline, event) };
+            // The window may also have the deletion of a namespace, which is an event of its own.
+            let others =
+                events.iter().filter(|it| it.since <= event.until && event.since <= it.until);
             let others = others.filter(|_| flags.is_empty() && event.namespace.is_none());
             for name in others.filter_map(|it| backup::timeline::namespace_name(it.namespace?)) {
                 let patterns = [format!("/*/*/{name}/*"), format!("core/Namespace/{name}")];
@@ -107,13 +137,15 @@ impl RestoreContext<'_> {
             args.extend(flags);
             if request.is_target_implied {
                 let target = target_args(item, before, false);
-                let skipped = if request.source.is_some() && target[0] == "--source" { 2 } else { 0 };
+                let skipped =
+                    if request.source.is_some() && target[0] == "--source" { 2 } else { 0 };
                 args.extend(target.into_iter().skip(skipped));
             }
             let description = describe_event(timeline, event, self.session.time_zone());
             let mut command = self.window_command(args);
             if request.is_target_implied && item.kind != bundle::ItemKind::Object {
-                command = command.without("--kubeconfig").without("--context").without_switch("--wait");
+                command =
+                    command.without("--kubeconfig").without("--context").without_switch("--wait");
             }
             Some(Choice::new(ChoiceReason::Deletion, before, &description, command))
         };

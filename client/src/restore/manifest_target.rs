@@ -68,8 +68,6 @@ impl RestoreTarget for ManifestTarget {
             Ok(Box::new(files) as Box<dyn TargetRestore>)
         })
     }
-
-    
 }
 
 /// Returns one shell command that runs the steps on the manifests in `root`, and stops if one fails.

@@ -45,10 +45,9 @@ pub use source_kubernetes::{KubeContext, list_contexts};
 use self::advice::caveats::PlanCaveats;
 pub use self::advice::last_complete::CompleteBackup;
 use self::agent_reinstall::RepeatedArgs;
-pub(crate) use self::audit::RestoreAudit;
 pub use self::ages::{GapView, SourceAge};
+pub(crate) use self::audit::RestoreAudit;
 pub use self::choice::{Choice, ChoiceReason};
-pub use self::when::{DeletionWindow, When};
 pub use self::manifest_target::ManifestTarget;
 pub use self::report::{
     DifferenceView, DirectoryPlanView, DirectoryReportView, DirectoryView, ExtraView, ItemView,
@@ -56,10 +55,9 @@ pub use self::report::{
     cli_remarks, cli_warnings,
 };
 use self::reviewed::SummaryRecorder;
-pub use self::reviewed::{
-    RestoreSummary, TargetSummary, preview, restore_as_previewed, summarize,
-};
+pub use self::reviewed::{RestoreSummary, TargetSummary, preview, restore_as_previewed, summarize};
 pub use self::selection::before_deletion::{BackupBeforeDeletion, before_deletion};
+pub use self::when::{DeletionWindow, When};
 
 pub use self::selection::deletion_caveats::{DeletionCaveat, DeletionCaveatView, DeletionsView};
 
@@ -198,7 +196,7 @@ struct RestoreContext<'a> {
     options: RestoreOptions,
     observer: &'a dyn RestoreObserver,
     facts: ClusterFacts,
-/// Set if the history has chosen the items and their versions.
+    /// Set if the history has chosen the items and their versions.
     versions: Option<VersionBackups>,
 }
 
@@ -228,7 +226,10 @@ impl<'a> RestoreContext<'a> {
         let (session, mode) = (self.session, self.request.mode);
         let lost = Box::pin(selection::deleted::find(&self)).await?;
         let chosen = match (self.request.when, self.backup) {
-            (When::BeforeDeletion, BackupLocation::Fleet { cluster, selector: BackupSelector::Newest, .. }) => {
+            (
+                When::BeforeDeletion,
+                BackupLocation::Fleet { cluster, selector: BackupSelector::Newest, .. },
+            ) => {
                 let found = before_deletion(session, cluster, self.key, &self.request).await?;
                 session.observer().note(&format!("--at {}", found.reason));
                 found.warnings.iter().for_each(|warning| session.observer().warn(warning));
@@ -237,7 +238,8 @@ impl<'a> RestoreContext<'a> {
             _ => lost.as_ref().and_then(|it| it.newest_backup()),
         };
         let found;
-        (found, self.facts) = ClusterFacts::during(&self, Box::pin(locate::find(&self, chosen))).await?;
+        (found, self.facts) =
+            ClusterFacts::during(&self, Box::pin(locate::find(&self, chosen))).await?;
 
         // `steps` owns the store, so its lease is released while the result is recorded.
         let info = found.store.backup().clone();
@@ -293,11 +295,14 @@ impl<'a> RestoreContext<'a> {
             // Report the result, and fail if the restore is incomplete.
             selection::missing::note_if_unchanged(&opened, outcome.plan.matches_targets(), session);
             let has_written = log.as_ref().is_some_and(WriteLog::has_changes);
-            let (carried, advice) = (caveats.carried.clone(), caveats.complete_backup_advice(&self));
+            let (carried, advice) =
+                (caveats.carried.clone(), caveats.complete_backup_advice(&self));
             let mut report = RestoreReport::of(&self, &opened, &outcome, caveats, has_written);
             report.undo.clone_from(&undo);
             self.observer.finished(&report, &outcome)?;
-            if let Err(error) = advice::verdict::check(&self, &opened, &outcome, (&carried, advice)).await {
+            if let Err(error) =
+                advice::verdict::check(&self, &opened, &outcome, (&carried, advice)).await
+            {
                 return Err(selection::missing::explain_remains(error, &self, &opened).await);
             }
             self.versions.iter().try_for_each(|versions| versions.view.require_complete())?;

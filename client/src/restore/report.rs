@@ -17,7 +17,8 @@ use super::advice::last_complete::EarlierCompleteBackup;
 
 use super::selection::terminating;
 use super::{
-    Choice, CompleteBackup, DeletionsView, HeldBackup, RestoreContext, SourceAge, UndoCommand, locate,
+    Choice, CompleteBackup, DeletionsView, HeldBackup, RestoreContext, SourceAge, UndoCommand,
+    locate,
 };
 use crate::backup::TrustView;
 use crate::backup::items::targets::has_directory;
@@ -102,10 +103,12 @@ impl RestoreReport {
             committed: datetime::rfc3339(info.committed_ms),
             taken: datetime::rfc3339(info.taken_ms),
             sources: caveats.sources,
-problem: caveats.stop.as_ref().map(|it| it.problem.clone()),
+            problem: caveats.stop.as_ref().map(|it| it.problem.clone()),
             changed: has_written,
             would_fail: is_dry_run.then(|| {
-                plan.conflicts() + plan.predicted_failures() > 0 || caveats.stop.is_some() || !caveats.carried.is_empty()
+                plan.conflicts() + plan.predicted_failures() > 0
+                    || caveats.stop.is_some()
+                    || !caveats.carried.is_empty()
             }),
             choices: caveats.stop.map(|it| it.choices).unwrap_or_default(),
             trust: caveats.trust,

@@ -15,8 +15,8 @@ use proto_types::{LogTime, Sequence};
 use source_kubernetes::restore::readiness_summary;
 
 use super::{
-    Choice, CommandLine, DeletionWindow, When, RestoreContext, RestoreObserver, RestoreReport,
-    RestoreRequest, UndoCommand,
+    Choice, CommandLine, DeletionWindow, RestoreContext, RestoreObserver, RestoreReport,
+    RestoreRequest, UndoCommand, When,
 };
 
 use crate::backup::{BackupKey, BackupLocation, TrustView, status_word};
@@ -76,7 +76,9 @@ pub struct TargetSummary {
 impl RestoreSummary {
     /// Returns whether this preview describes a restore that can start and would change something.
     pub fn is_actionable(&self) -> bool {
-        self.error.is_none() && self.problem.is_none() && self.targets.iter().all(|target| target.totals.conflict == 0)
+        self.error.is_none()
+            && self.problem.is_none()
+            && self.targets.iter().all(|target| target.totals.conflict == 0)
             && self.targets.iter().any(|target| target.has_changes())
     }
 }
@@ -140,13 +142,16 @@ pub async fn summarize(
     preview: Option<&RestoreSummary>,
     args: &[String],
 ) -> RestoreSummary {
-    let recorder = SummaryRecorder { preview, args, review: RefCell::default(), summary: RefCell::default() };
+    let recorder =
+        SummaryRecorder { preview, args, review: RefCell::default(), summary: RefCell::default() };
     let mode = if preview.is_some() { RestoreMode::Apply } else { RestoreMode::Diff };
     let request = RestoreRequest { mode, when: recorder.when().unwrap_or(request.when), ..request };
     // A backup may have been committed since the preview.
     let mut backup = backup.clone();
     let previewed = preview.filter(|it| it.problem.is_none() && request.when == When::Location);
-    if let (BackupLocation::Fleet { selector, .. }, Some(sequence)) = (&mut backup, previewed.and_then(|it| it.backup)) {
+    if let (BackupLocation::Fleet { selector, .. }, Some(sequence)) =
+        (&mut backup, previewed.and_then(|it| it.backup))
+    {
         *selector = BackupSelector::Sequence(sequence);
     }
     let session = &session.with_shared_connection();
@@ -155,15 +160,15 @@ pub async fn summarize(
         Err(error) => Some(error),
     };
     let mut summary = recorder.summary.take();
-summary.choices.extend(error.iter().flat_map(Error::choices).cloned());
-RestoreSummary { error, ..summary }
+    summary.choices.extend(error.iter().flat_map(Error::choices).cloned());
+    RestoreSummary { error, ..summary }
 }
 
 /// Builds a [`RestoreSummary`].
 pub(super) struct SummaryRecorder<'a> {
     preview: Option<&'a RestoreSummary>,
     args: &'a [String],
-    
+
     review: RefCell<PlanReview>,
     summary: RefCell<RestoreSummary>,
 }
@@ -190,10 +195,16 @@ impl SummaryRecorder<'_> {
             let time: jiff::Timestamp = self.value_of(flag)?.parse().ok()?;
             Some(LogTime::from_millis(time.as_millisecond().try_into().ok()?))
         };
-        let window = DeletionWindow { since: time("--since"), until: time("--until"), takes_all_groups: has("--all-groups") };
-        let is_before_deletion = self.value_of("--at").is_some_and(|it| it == crate::datetime::BEFORE_DELETION);
+        let window = DeletionWindow {
+            since: time("--since"),
+            until: time("--until"),
+            takes_all_groups: has("--all-groups"),
+        };
+        let is_before_deletion =
+            self.value_of("--at").is_some_and(|it| it == crate::datetime::BEFORE_DELETION);
         let loss = self.value_of("--loss").and_then(|it| it.parse().ok()).map(When::Loss);
-        loss.or(has("--deleted").then_some(When::Deleted(window))).or(is_before_deletion.then_some(When::BeforeDeletion))
+        loss.or(has("--deleted").then_some(When::Deleted(window)))
+            .or(is_before_deletion.then_some(When::BeforeDeletion))
     }
 
     pub(super) fn set_undo(&self, undo: UndoCommand) {
@@ -245,7 +256,7 @@ impl RestoreObserver for SummaryRecorder<'_> {
         let warnings = warnings.chain(plan.parts().flat_map(|part| part.warnings())).collect();
         let mut summary = self.summary.borrow_mut();
         summary.backup = Some(backup.info().sequence);
-(summary.warnings, summary.targets, summary.trust) =
+        (summary.warnings, summary.targets, summary.trust) =
             (warnings, targets, Some(TrustView::of(backup)));
         Ok(())
     }
@@ -254,7 +265,7 @@ impl RestoreObserver for SummaryRecorder<'_> {
         let mut summary = self.summary.borrow_mut();
         if self.preview.is_none() {
             summary.advice = outcome.advice();
-(summary.problem, summary.choices) = (report.problem.clone(), report.choices.clone());
+            (summary.problem, summary.choices) = (report.problem.clone(), report.choices.clone());
         }
         for (target, output) in summary.targets.iter_mut().zip(&outcome.outputs) {
             target.differences = output.differences.clone().unwrap_or_default();
@@ -270,7 +281,9 @@ impl RestoreObserver for SummaryRecorder<'_> {
     }
 
     fn command(&self) -> CommandLine {
-        CommandLine::new(["restore".to_owned()].into_iter().chain(shell::without_default_policy(self.args)))
+        CommandLine::new(
+            ["restore".to_owned()].into_iter().chain(shell::without_default_policy(self.args)),
+        )
     }
 
     fn repeated_args(&self) -> RepeatedArgs {
@@ -279,5 +292,4 @@ impl RestoreObserver for SummaryRecorder<'_> {
         let key = self.args.iter().skip_while(|word| !passes_key(word)).cloned().collect();
         RepeatedArgs { key, ..RepeatedArgs::default() }
     }
-
-    }
+}

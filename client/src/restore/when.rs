@@ -81,14 +81,18 @@ pub(crate) fn item_flags(timeline: &Timeline, event: &Event<'_>) -> Vec<String> 
 /// Describes an event, as in `namespace payments, 8 objects, at 2027-01-04 13:23:10`.
 pub(crate) fn describe_event(timeline: &Timeline, event: &Event<'_>, zone: &TimeZone) -> String {
     let items = event.items();
-    let number = count(items.len() as u64, if items[0].kind == ItemKind::Object { "object" } else { "item" });
+    let number = count(
+        items.len() as u64,
+        if items[0].kind == ItemKind::Object { "object" } else { "item" },
+    );
     let what = match event.namespace.and_then(namespace_name) {
         Some(name) => format!("namespace {}, {number}", plain(name)),
         None if items.len() == 1 => titles(items),
         None => format!("{number} ({})", titles(items)),
     };
     let (shown, source) = (event.versions[0].shown, &event.versions[0].item.key.source);
-    let is_late = timeline.follows_gap(shown) || !timeline.backups[shown].reading(source).is_watched;
+    let is_late =
+        timeline.follows_gap(shown) || !timeline.backups[shown].reading(source).is_watched;
     format!("{what}, {} {}", if is_late { "by" } else { "at" }, datetime::local(event.until, zone))
 }
 

@@ -30,9 +30,9 @@ pub use config::monitored_controller::{AutoRestore, MonitoredController, ObjectP
 pub use config::select::KubeSelectionPolicy;
 pub use config::{KubernetesConfig, connection_of};
 pub use content_search::make_searchable;
+pub use loss::TIMELINE_RULES;
 pub use objects::catalog::KindCatalog;
 pub use objects::catalog::name_matching::is_category;
-pub use loss::TIMELINE_RULES;
 pub use objects::name::{KindName, ObjectName, defined_namespace, object_name};
 pub use objects::namespace_owner::backed_up_owner;
 pub use objects::operator_rules::OperatorRules;

@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use crate::KindCatalog;
 use crate::config::select::is_omitted_path;
-use crate::objects::name::{ObjectName, one_of_each_kind};
+use crate::objects::name::ObjectName;
 use crate::objects::{json_fields, normalize, requirements};
 use crate::restore::has_own_label;
 use crate::restore::rules::{assigned_fields, helm_record, order};
@@ -59,12 +59,11 @@ pub const TIMELINE_RULES: ItemRules = ItemRules {
     is_deleted: RULES.is_terminating,
     is_undecrypted: |_, _| false,
     context_items: |_, _| Vec::new(),
-    unlisted: |metadata, paths| {
-        let catalog = KindCatalog::decode(metadata);
-        let kinds = one_of_each_kind(paths.into_iter()).map(|name| name.kind);
-        let unlisted =
-            kinds.filter(|kind| catalog.selection().is_none_or(|it| it.is_unlisted(kind)));
-        unlisted.map(|kind| format!("{kind}/").into_bytes()).collect()
+    unlisted: |metadata| match KindCatalog::decode(metadata).selection() {
+        Some(selection) => {
+            selection.unlisted.iter().map(|it| it.trim_end_matches('*').into()).collect()
+        }
+        None => vec![Vec::new()],
     },
 };
 

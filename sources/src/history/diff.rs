@@ -13,8 +13,7 @@ use bundle::Item;
 use serde::Serialize;
 
 use crate::history::{
-    BackupComparison, ComparedBackup, DiffDetail, context_items, is_undecrypted,
-    render_changes,
+    BackupComparison, ComparedBackup, DiffDetail, context_items, is_undecrypted, render_changes,
 };
 
 /// An item that differs between two backups.

@@ -427,8 +427,22 @@ fn window_of_an_event_selects_exactly_its_versions() {
                 });
                 // Of each item, the last deletion counts.
                 let id = |it: &LostVersion<'_>| (PATHS[index_of(it.item)], it.shown);
-                let own = BTreeMap::from_iter(event.versions.iter().map(id));
-                assert_eq!(selected.map(id).collect::<BTreeMap<_, _>>(), own);
+                // It also excludes the namespaces whose deletions it overlaps.
+                let is_excluded = |item: &Item| {
+                    let others = events
+                        .iter()
+                        .filter(|it| it.since <= event.until && event.since <= it.until);
+                    let mut namespaces =
+                        others.filter_map(|it| it.namespace).filter(|_| !has_namespace);
+                    namespaces.any(|of| timeline.is_in_namespace(item, of))
+                };
+                let own = BTreeMap::from_iter(
+                    event.versions.iter().filter(|it| !is_excluded(it.item)).map(id),
+                );
+                assert_eq!(
+                    selected.filter(|it| !is_excluded(it.item)).map(id).collect::<BTreeMap<_, _>>(),
+                    own
+                );
             }
             let window = |it: &Event<'_>| Some((index_of(it.namespace?), it.since, it.until));
             Vec::from_iter(events.iter().filter_map(window))

@@ -72,9 +72,15 @@ pub(super) fn when(arguments: &RestoreArgs, context: &Context) -> Result<When> {
         let before_deletion = arguments.is_before_deletion().then_some(When::BeforeDeletion);
         return Ok(arguments.loss.map(When::Loss).or(before_deletion).unwrap_or_default());
     }
-    let since = arguments.since.as_ref().map(|it| context.parse_time("--since", it, TimeArgumentUsage::Since));
+    let since = arguments
+        .since
+        .as_ref()
+        .map(|it| context.parse_time("--since", it, TimeArgumentUsage::Since));
     let since = since.transpose()?;
-    let until = arguments.until.as_ref().map(|it| context.parse_time("--until", it, TimeArgumentUsage::Until(since.as_ref())));
+    let until = arguments
+        .until
+        .as_ref()
+        .map(|it| context.parse_time("--until", it, TimeArgumentUsage::Until(since.as_ref())));
     let (since, until) = (since.as_ref().map(|it| it.time), until.transpose()?.map(|it| it.time));
     if until.is_some() && until < since {
         return Err(Error::usage("--until is before --since"));

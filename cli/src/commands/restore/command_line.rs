@@ -26,4 +26,3 @@ pub(super) fn without_operand(mut args: Vec<String>, operand: Option<&String>) -
     }
     args
 }
-

@@ -25,8 +25,8 @@ use client::connection::bucket_history::RUNBOOK;
 use client::datetime::{self, BEFORE_DELETION};
 use client::restore::agent_reinstall::RepeatedArgs;
 use client::restore::{
-    CommandLine, DeletionWindow, When, ObjectQuery, RestoreObserver, RestoreOutputOptions,
-    RestoreReport, RestoreRequest, RestoreWrites, UndoCommand, WriteLog,
+    CommandLine, DeletionWindow, ObjectQuery, RestoreObserver, RestoreOutputOptions, RestoreReport,
+    RestoreRequest, RestoreWrites, UndoCommand, When, WriteLog,
 };
 use client::{Error, Result};
 use proto_types::{BackupId, KeyFingerprint};
@@ -167,9 +167,9 @@ pub struct RestoreArgs {
     /// The command line without the program name, for the commands that messages recommend.
     #[arg(skip)]
     pub(crate) words: Vec<String>,
-/// Whether Kubernetes is the target only because none is given.
-#[arg(skip)]
-is_target_implied: bool,
+    /// Whether Kubernetes is the target only because none is given.
+    #[arg(skip)]
+    is_target_implied: bool,
 }
 
 impl RestoreArgs {
@@ -214,17 +214,33 @@ impl From<OnConflict> for ConflictPolicy {
 
 pub(crate) async fn run(mut arguments: RestoreArgs, context: &Context) -> Result<()> {
     let mut names = operands::apply(&mut arguments)?;
-let context = &context.reading(arguments.from.as_deref().and_then(bucket_url)).await?;
+    let context = &context.reading(arguments.from.as_deref().and_then(bucket_url)).await?;
     // Detect local errors before contacting the coordinators.
     backup::prepare_server_file(&mut arguments, context)?;
     let key =
         arguments.key.read(context).map_err(|it| backup::explain_missing_key(it, &arguments))?;
     loop {
         targets::expand_short_names(&mut arguments);
-        let request = RestoreRequest { when: backup::when(&arguments, context)?, ..request(&arguments, names)? };
+        let request = RestoreRequest {
+            when: backup::when(&arguments, context)?,
+            ..request(&arguments, names)?
+        };
         let backup = backup::selection(&arguments, context).await?;
-        let printer = RestorePrinter { arguments: &arguments, context, backup: OnceCell::new(), window: Cell::new(None) };
-        let error = match client::restore::restore(&context.session, &backup, &key, request, &printer).await {
+        let printer = RestorePrinter {
+            arguments: &arguments,
+            context,
+            backup: OnceCell::new(),
+            window: Cell::new(None),
+        };
+        let error = match client::restore::restore(
+            &context.session,
+            &backup,
+            &key,
+            request,
+            &printer,
+        )
+        .await
+        {
             Err(error) => error.for_reader(&printer.repeated()),
             Ok(_) if context.bucket_at.is_some() && arguments.is_to_kubernetes() => {
                 context.screen.note(&format!(
@@ -412,7 +428,8 @@ impl RestoreObserver for RestorePrinter<'_> {
 
     fn command(&self) -> CommandLine {
         let words = client::shell::without_default_policy(&self.arguments.words);
-        CommandLine::new(command_line::without_operand(words, self.backup_operand())).without("--cluster")
+        CommandLine::new(command_line::without_operand(words, self.backup_operand()))
+            .without("--cluster")
     }
 
     fn repeated_args(&self) -> RepeatedArgs {
@@ -446,8 +463,7 @@ impl RestoreObserver for RestorePrinter<'_> {
             None => format!("pass --backup {id}"),
         }
     }
-
-    }
+}
 
 impl RestorePrinter<'_> {
     /// Returns the command that repeats this restore. It names the backup, because the newest one may
@@ -460,7 +476,9 @@ impl RestorePrinter<'_> {
         let cluster = BackupId::cluster_of(id);
         if let Some(window) = self.window.get() {
             DeletionWindow::remove_from(line).with_first(window.to_args(cluster))
-        } else if arguments.loss.is_some() || arguments.is_before_deletion() && arguments.vault.to_vault {
+        } else if arguments.loss.is_some()
+            || arguments.is_before_deletion() && arguments.vault.to_vault
+        {
             // One backup may lack the last values of soft-deleted secrets.
             line.without("--backup").with(&["--cluster", cluster])
         } else {

@@ -4,7 +4,6 @@
 use std::collections::{BTreeSet, HashMap};
 use std::ops::ControlFlow;
 
-
 use backup::diff::RenderedChange;
 
 use backup::history::{HistoryItemFilter, UnreadBackups};
@@ -237,7 +236,8 @@ impl ChangesQuery<'_> {
             wanted = self.items.searching(&self.search, catalog);
         }
         let what = (&tracked(&wanted), Some(self.since));
-        let (mut timeline, mut unread) = timeline::read(&reader, infos, what, &RULES, &NoProgress).await?;
+        let (mut timeline, mut unread) =
+            timeline::read(&reader, infos, what, &RULES, &NoProgress).await?;
         let has_any = timeline.steps.iter().flat_map(|it| &it.pairs).any(|it| wanted(&it.item))
             || backups.opened.manifest().items.iter().any(|item| (self.wanted)(item));
         let changed = timeline
@@ -255,10 +255,17 @@ impl ChangesQuery<'_> {
             let (deletion, item) = (Deletion::of(&timeline, &event), event.versions[0].item);
             match event.namespace {
                 Some(namespace) => deleted_namespaces.push((namespace.clone(), deletion)),
-                None => _ = deletions.insert((item.key.clone(), timeline.backups[deletion.gone].info.sequence), deletion),
+                None => {
+                    _ = deletions.insert(
+                        (item.key.clone(), timeline.backups[deletion.gone].info.sequence),
+                        deletion,
+                    )
+                }
             }
         }
-        deleted_namespaces.retain(|(_, it)| (it.gone..=it.shown).any(|at| timeline.is_within(at, self.since, self.until)));
+        deleted_namespaces.retain(|(_, it)| {
+            (it.gone..=it.shown).any(|at| timeline.is_within(at, self.since, self.until))
+        });
         drop(all);
         timeline.keep_within(self.since, self.until);
         let comparisons = timeline.steps.iter().map(|step| {
@@ -290,7 +297,10 @@ impl ChangesQuery<'_> {
         Ok(ClusterChanges {
             timeline,
             wanted,
-            rendered, deletions, deleted_namespaces, newest,
+            rendered,
+            deletions,
+            deleted_namespaces,
+            newest,
             unread,
             removed,
             is_origin_proven,

@@ -15,7 +15,6 @@ use jiff::tz::TimeZone;
 use proto_types::{BackupId, LogTime, Sequence};
 use serde::Serialize;
 
-
 use super::changes::{ChangesRequest, ClusterChanges, Deletion};
 
 use super::scan::{ClusterAnswer, require_fully_read};
@@ -60,16 +59,29 @@ pub struct NamespaceDeletionView {
     /// The last backup from before the deletion, unless that began before the time range.
     pub last_point: Option<String>,
     /// The `restore` arguments that reverse the deletion.
-pub restore_args: Vec<String>,
+    pub restore_args: Vec<String>,
 }
 
 impl NamespaceDeletionView {
     fn of(timeline: &Timeline, item: &Item, deletion: &Deletion, zone: &TimeZone) -> Self {
-        let (info, (after, at)) = (&timeline.backups[deletion.shown].info, timeline.time_of(deletion.shown));
-        let (cluster, name) = (info.cluster_name.clone(), namespace_name(item).unwrap_or_default().to_owned());
-        let ItemRestoreView { last_point, restore_args, .. } = ItemRestoreView::of(info, Some(deletion), targets::namespace_args(&name, item, info));
-        let (id, at_local) = (ItemId::new(&item.key.source, &item.key.path), format_time_range(after, at, zone));
-        Self { cluster, name, id, at, at_local, objects: deletion.items - 1, last_point, restore_args }
+        let (info, (after, at)) =
+            (&timeline.backups[deletion.shown].info, timeline.time_of(deletion.shown));
+        let (cluster, name) =
+            (info.cluster_name.clone(), namespace_name(item).unwrap_or_default().to_owned());
+        let ItemRestoreView { last_point, restore_args, .. } =
+            ItemRestoreView::of(info, Some(deletion), targets::namespace_args(&name, item, info));
+        let (id, at_local) =
+            (ItemId::new(&item.key.source, &item.key.path), format_time_range(after, at, zone));
+        Self {
+            cluster,
+            name,
+            id,
+            at,
+            at_local,
+            objects: deletion.items - 1,
+            last_point,
+            restore_args,
+        }
     }
 }
 
@@ -139,16 +151,32 @@ pub struct ItemRestoreView {
 
 impl ItemRestoreView {
     /// `selection` selects the items and their target, in case the deletion began before the time range.
-    fn of(backup: &backup::store::BackupInfo, deletion: Option<&Deletion>, selection: Vec<String>) -> Self {
+    fn of(
+        backup: &backup::store::BackupInfo,
+        deletion: Option<&Deletion>,
+        selection: Vec<String>,
+    ) -> Self {
         let cluster = backup.cluster_name.clone();
         let (before, args) = deletion.and_then(|it| it.restore.clone()).unzip();
-        let search = || [crate::restore::DeletionWindow::default().to_args(&cluster), selection].concat();
-        Self { last_point: before.map(|it| BackupId::new(&cluster, it).to_string()), restore_args: args.unwrap_or_else(search), cluster }
+        let search =
+            || [crate::restore::DeletionWindow::default().to_args(&cluster), selection].concat();
+        Self {
+            last_point: before.map(|it| BackupId::new(&cluster, it).to_string()),
+            restore_args: args.unwrap_or_else(search),
+            cluster,
+        }
     }
 
-    fn find(event: &ChangeEvent<'_>, answers: &[ClusterAnswer<'_, ClusterChanges>]) -> Option<Self> {
-        let answer = answers.iter().find(|(name, _)| *name == event.cluster)?.1.as_ref().ok()?.as_ref()?;
-        let (info, item) = (&answer.timeline.backups[answer.timeline.place_of(event.backups[1])?].info, &event.pair.item);
+    fn find(
+        event: &ChangeEvent<'_>,
+        answers: &[ClusterAnswer<'_, ClusterChanges>],
+    ) -> Option<Self> {
+        let answer =
+            answers.iter().find(|(name, _)| *name == event.cluster)?.1.as_ref().ok()?.as_ref()?;
+        let (info, item) = (
+            &answer.timeline.backups[answer.timeline.place_of(event.backups[1])?].info,
+            &event.pair.item,
+        );
         let deletion = answer.deletions.get(&(item.key.clone(), info.sequence));
         Some(Self::of(info, deletion, targets::item_args(item, info, false, false)))
     }
@@ -191,17 +219,23 @@ impl ChangesView {
             let timeline = &answer.timeline;
             let is_merged = |namespace: &Item| is_feed && (answer.wanted)(namespace);
             let shown = answer.deleted_namespaces.iter().filter(|it| is_merged(&it.0));
-            deleted_namespaces.extend(shown.map(|(item, it)| NamespaceDeletionView::of(timeline, item, it, zone)));
+            deleted_namespaces.extend(
+                shown.map(|(item, it)| NamespaceDeletionView::of(timeline, item, it, zone)),
+            );
             for mut event in events(cluster, answer).filter(|it| (answer.wanted)(&it.pair.item)) {
                 let item = &event.pair.item;
-                let is_ending = event.change == ItemChangeKind::Deleted || targets::is_deleted(item);
+                let is_ending =
+                    event.change == ItemChangeKind::Deleted || targets::is_deleted(item);
                 let within = answer.deleted_namespaces.iter().find(|(namespace, it)| {
                     is_ending
-                        && timeline.place_of(event.backups[1]).is_some_and(|at| (it.gone..=it.shown).contains(&at))
+                        && timeline
+                            .place_of(event.backups[1])
+                            .is_some_and(|at| (it.gone..=it.shown).contains(&at))
                         && timeline.is_in_namespace(item, namespace)
                 });
                 // To undo any part of a namespace's deletion, restore the backup from before all of it.
-                event.backups[0] = within.and_then(|it| it.1.restore.as_ref()).map_or(event.backups[0], |it| it.0);
+                event.backups[0] =
+                    within.and_then(|it| it.1.restore.as_ref()).map_or(event.backups[0], |it| it.0);
                 all.extend(within.is_none_or(|it| !is_merged(&it.0)).then_some(event));
             }
         }

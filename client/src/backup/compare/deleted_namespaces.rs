@@ -37,33 +37,40 @@ pub struct DeletedNamespace {
     /// Whether the newest backup has a namespace of this name again.
     pub is_recreated: bool,
     /// The `restore` arguments that reverse the deletion.
-pub restore_args: Vec<String>,
+    pub restore_args: Vec<String>,
     /// The IDs of the losses that are known not to include it.
     pub other_losses: Vec<u64>,
 }
 
 fn deletions(timeline: &Timeline, held: &BTreeSet<u64>) -> Vec<DeletedNamespace> {
-    let (all, number) = (Deletions::of(timeline), |place: usize| timeline.backups[place].info.sequence.get());
+    let (all, number) =
+        (Deletions::of(timeline), |place: usize| timeline.backups[place].info.sequence.get());
     let places = (0..timeline.backups.len()).rev().filter(|place| held.contains(&number(*place)));
-    let found = places.flat_map(|place| all.namespaces.iter().map(move |it| (place, it))).filter_map(|(place, event)| {
-        let (namespace, shown) = (event.namespace?, event.versions.last()?.shown);
-        let runs = &all.histories.runs[&namespace.key];
-        // Older agents hold a backup in which the namespace is already terminating.
-        let lifetimes = all.histories.lifetimes(runs);
-        run_at(runs, place).filter(|it| it.change != backup::history::ItemChangeKind::Deleted)?;
-        lifetimes.iter().rfind(|it| it.first >= place).filter(|it| it.deleted == Some(shown))?;
-        Some(DeletedNamespace {
-            source: namespace.key.source.clone(),
-            name: namespace_name(namespace)?.to_owned(),
-            held: number(place),
-            last_backup: number(event.before(timeline)?),
-            deleted: event.until,
-            is_time_exact: !timeline.follows_gap(shown),
-            is_recreated: timeline.is_live(&runs[0]),
-            restore_args: deletion_args(timeline, event)?,
-            other_losses: Vec::new(),
-        })
-    });
+    let found = places
+        .flat_map(|place| all.namespaces.iter().map(move |it| (place, it)))
+        .filter_map(|(place, event)| {
+            let (namespace, shown) = (event.namespace?, event.versions.last()?.shown);
+            let runs = &all.histories.runs[&namespace.key];
+            // Older agents hold a backup in which the namespace is already terminating.
+            let lifetimes = all.histories.lifetimes(runs);
+            run_at(runs, place)
+                .filter(|it| it.change != backup::history::ItemChangeKind::Deleted)?;
+            lifetimes
+                .iter()
+                .rfind(|it| it.first >= place)
+                .filter(|it| it.deleted == Some(shown))?;
+            Some(DeletedNamespace {
+                source: namespace.key.source.clone(),
+                name: namespace_name(namespace)?.to_owned(),
+                held: number(place),
+                last_backup: number(event.before(timeline)?),
+                deleted: event.until,
+                is_time_exact: !timeline.follows_gap(shown),
+                is_recreated: timeline.is_live(&runs[0]),
+                restore_args: deletion_args(timeline, event)?,
+                other_losses: Vec::new(),
+            })
+        });
     found.collect()
 }
 
@@ -93,8 +100,7 @@ impl Client {
             Arc::new(|item: &Item| sources::kind_of_object(item).is_some());
         let (reader, (bar, listener)) =
             (backups.reader(keys, 4), self.session().manifest_progress());
-        let found =
-            timeline::read(&reader, &selected, (&wanted, None), &RULES, &listener).await;
+        let found = timeline::read(&reader, &selected, (&wanted, None), &RULES, &listener).await;
         bar.finish();
         let (timeline, _) = found?;
         let mut found = deletions(&timeline, held);

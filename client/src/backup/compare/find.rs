@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Mutex;
 
-
 use backup::history::{HistoryItemFilter, ItemChangeKind};
 use backup::inspect::item_kind_name;
 use backup::items::content_query::ContentQuery;
@@ -20,8 +19,11 @@ use source_kubernetes::KindCatalog;
 use sources::content_search::{self, ContentMatches};
 use sources::history::{NameSearch, RULES, TEXT_BYTES_MAX};
 
-use super::versions::{Deletions, deletion_args, has_children, match_periods, restorable_index, tracked, with_last_value};
 use super::scan::{ClusterAnswer, require_fully_read};
+use super::versions::{
+    Deletions, deletion_args, has_children, match_periods, restorable_index, tracked,
+    with_last_value,
+};
 use crate::backup::items::filter::path_of;
 use crate::backup::items::targets::{self, defined_namespace, object_name};
 use crate::backup::store::reader::ClusterBackups;
@@ -296,7 +298,9 @@ impl FindQuery<'_> {
         let reader = backups.reader(self.keys, self.cluster_count);
         let kinds = backups.kinds(&reader, &self.search).await?;
         let wanted = self.request.items.searching(&self.search, kinds.clone());
-        let (timeline, mut unread) = timeline::read(&reader, &backups.infos, (&tracked(&wanted), None), &RULES, &NoProgress).await?;
+        let (timeline, mut unread) =
+            timeline::read(&reader, &backups.infos, (&tracked(&wanted), None), &RULES, &NoProgress)
+                .await?;
         let deletions = Deletions::of(&timeline);
         let runs = &deletions.histories.runs;
         let mut contents = ContentMatches::default();
@@ -317,7 +321,7 @@ impl FindQuery<'_> {
         let matching: Vec<&Item> =
             runs.values().map(|runs| runs[0].item).filter(|item| wanted(item)).collect();
         self.record_matched_flags(&matching, &kinds);
-        
+
         let mut found = self.items(cluster, &deletions, (&wanted, &contents));
         let matches = found.len();
         let limit = self.request.limit.unwrap_or(usize::MAX);
@@ -389,9 +393,14 @@ impl FindQuery<'_> {
         let notes = source_statuses.filter_map(|status| {
             let (Completeness::Failed(reason) | Completeness::Incomplete(reason)) = &status.state
             else {
-                return ages::lag_note(newest, &status.source, self.repository.session().time_zone());
+                return ages::lag_note(
+                    newest,
+                    &status.source,
+                    self.repository.session().time_zone(),
+                );
             };
-            Some(format!("results for source {} may be out of date because it is not complete in {}: {}",
+            Some(format!(
+                "results for source {} may be out of date because it is not complete in {}: {}",
                 status.source,
                 BackupId::new(cluster, newest.info.sequence),
                 stored_text::reason(reason)
@@ -406,10 +415,11 @@ impl FindQuery<'_> {
         cluster: &str,
         deletions: &Deletions<'t>,
         (wanted, contents): (&HistoryItemFilter, &ContentMatches<'t>),
-        ) -> Vec<(FoundItem, usize)> {
-let (histories, timeline, all_runs) = (&deletions.histories, deletions.histories.timeline, &deletions.histories.runs);
+    ) -> Vec<(FoundItem, usize)> {
+        let (histories, timeline, all_runs) =
+            (&deletions.histories, deletions.histories.timeline, &deletions.histories.runs);
         let (candidates, session) = (timeline.restore_candidates(), self.repository.session());
-        
+
         let backup = |index: usize| {
             BackupId::new(cluster, timeline.backups[index].info.sequence).to_string()
         };
@@ -435,7 +445,7 @@ let (histories, timeline, all_runs) = (&deletions.histories, deletions.histories
                 _ => match_periods(timeline, runs, |run| contents.fields(run)),
             };
             let live_runs = histories.live_runs(runs);
-let periods = histories.lifetimes(&live_runs);
+            let periods = histories.lifetimes(&live_runs);
             let state = match periods.last() {
                 Some(Lifetime { deleted: Some(_), .. }) => "deleted",
                 _ if matches!(timeline.state(runs, 0), State::Present(_)) => "present",
@@ -444,11 +454,16 @@ let periods = histories.lifetimes(&live_runs);
             if self.request.names.only_deleted && state != "deleted" {
                 continue;
             }
-            let deletion = deletions.of_item(runs).into_iter().next().filter(|_| state == "deleted");
+            let deletion =
+                deletions.of_item(runs).into_iter().next().filter(|_| state == "deleted");
             let last = deletion.as_ref().and_then(|it| it.before(timeline));
-            let last = last.or_else(|| Some(live_runs.iter().find(|it| timeline.is_live(it))?.last));
+            let last =
+                last.or_else(|| Some(live_runs.iter().find(|it| timeline.is_live(it))?.last));
             let live = last.and_then(|last| {
-                Some(ItemVersionRun { last, ..run_at(runs, last).filter(|run| timeline.is_live(run))?.clone() })
+                Some(ItemVersionRun {
+                    last,
+                    ..run_at(runs, last).filter(|run| timeline.is_live(run))?.clone()
+                })
             });
             let listed = || runs.iter().find(|run| run.change != ItemChangeKind::Deleted);
             let last_value = live.as_ref().map(|live| with_last_value(runs, live));
@@ -457,15 +472,24 @@ let periods = histories.lifetimes(&live_runs);
             let index = restorable.unwrap_or(run.last);
             let contents = defined_namespace(run.item).filter(|_| live.is_some());
             let restore_args = restorable.map(|_| {
-                let args = deletion.as_ref().and_then(|it| deletion_args(timeline, it)).unwrap_or_else(|| {
-                    let info = &timeline.backups[index].info;
-                    let items = match &contents {
-                        Some(name) => targets::namespace_args(name, run.item, info),
-                        None => targets::item_args(run.item, info, has_children(all_runs, run.item, index), false),
-                    };
-                    [vec!["--backup".to_owned(), backup(index)], items].concat()
-                });
-                let bucket = session.bucket().map(|it| crate::shell::bucket_args(it.url(), it.time()));
+                let args = deletion
+                    .as_ref()
+                    .and_then(|it| deletion_args(timeline, it))
+                    .unwrap_or_else(|| {
+                        let info = &timeline.backups[index].info;
+                        let items = match &contents {
+                            Some(name) => targets::namespace_args(name, run.item, info),
+                            None => targets::item_args(
+                                run.item,
+                                info,
+                                has_children(all_runs, run.item, index),
+                                false,
+                            ),
+                        };
+                        [vec!["--backup".to_owned(), backup(index)], items].concat()
+                    });
+                let bucket =
+                    session.bucket().map(|it| crate::shell::bucket_args(it.url(), it.time()));
                 [args, bucket.unwrap_or_default()].concat()
             });
             let warning = match state {

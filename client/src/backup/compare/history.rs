@@ -17,11 +17,10 @@ use jiff::tz::TimeZone;
 use proto_types::{BackupId, Code, count};
 use serde::Serialize;
 use source_kubernetes::KindCatalog;
-use sources::history::{
-    BackupComparison, ComparedBackup, DiffDetail, RULES };
+use sources::history::{BackupComparison, ComparedBackup, DiffDetail, RULES};
 
-use super::versions::{Deletions, deletion_args, has_children, restorable_index, tracked};
 use super::undecrypted;
+use super::versions::{Deletions, deletion_args, has_children, restorable_index, tracked};
 use crate::backup::items::filter::{LIST_ITEMS, ObjectSelection, path_of};
 use crate::backup::items::targets;
 use crate::backup::{BackupKey, DiffOptions, ItemFilter, ItemId, Repository, open_export_file};
@@ -194,7 +193,10 @@ impl Client {
     }
 }
 
-fn runs_of<'t>(timeline: &'t Timeline, wanted: &HistoryItemFilter) -> BTreeMap<&'t ItemKey, Vec<ItemVersionRun<'t>>> {
+fn runs_of<'t>(
+    timeline: &'t Timeline,
+    wanted: &HistoryItemFilter,
+) -> BTreeMap<&'t ItemKey, Vec<ItemVersionRun<'t>>> {
     let mut runs = timeline.version_runs();
     runs.retain(|_, runs| runs.iter().any(|it| wanted(it.item)));
     runs
@@ -211,9 +213,9 @@ struct HistorySearchResult {
     /// The arguments that select the bucket that was searched, if any.
     bucket: Option<Vec<String>>,
     timeline: Timeline,
-/// Selects the requested items among those of the timeline.
-wanted: HistoryItemFilter,
-rendered: VersionDiffs,
+    /// Selects the requested items among those of the timeline.
+    wanted: HistoryItemFilter,
+    rendered: VersionDiffs,
     /// Backups and files that could not be read.
     unread: Vec<UnreadView>,
     /// The path of an item with a similar name, to suggest.
@@ -237,14 +239,20 @@ impl HistorySearchResult {
             let mut views = Vec::from_iter(runs.iter().map(|run| states.of(run, &runs[0])));
             // The last version of a missing item has the command that `find` and `changes` print too.
             let deleted = deletions.of_item(&deletions.histories.runs[&runs[0].item.key]);
-            let deleted = deleted.first().filter(|_| self.files.is_empty() && !timeline.is_live(&runs[0]));
+            let deleted =
+                deleted.first().filter(|_| self.files.is_empty() && !timeline.is_live(&runs[0]));
             if let Some((event, place)) = deleted.and_then(|it| Some((it, it.before(timeline)?)))
                 && let Some(view) = views.get_mut(runs.partition_point(|run| run.first < place))
-                && let Some(args) = deletion_args(timeline, event).filter(|_| view.command.is_some())
+                && let Some(args) =
+                    deletion_args(timeline, event).filter(|_| view.command.is_some())
             {
                 let args = [args, self.bucket.clone().unwrap_or_default()].concat();
                 view.command = Some(restore_command(&args, &options.key_args));
-                *(if event.namespace.is_some() { &mut view.contents_args } else { &mut view.restore_args }) = Some(args);
+                *(if event.namespace.is_some() {
+                    &mut view.contents_args
+                } else {
+                    &mut view.restore_args
+                }) = Some(args);
             }
             views
         };
@@ -256,7 +264,7 @@ impl HistorySearchResult {
                 &path_of(stretches[0].item),
             ),
             states: views(stretches),
-});
+        });
         let (items, backups) = (items.collect(), timeline.backups.len());
         let gaps = (0..backups - 1).filter(|index| timeline.follows_gap(*index)).count();
         HistoryView {
@@ -325,13 +333,22 @@ async fn search_repository(
     let (reader, (bar, listener)) = (backups.reader(keys, 1), session.manifest_progress());
     let read = async {
         let search = async |kinds: &Arc<KindCatalog>| {
-            timeline::read(&reader, &backups.infos, (&tracked(&filter(kinds)), None), &RULES, &listener).await
+            timeline::read(
+                &reader,
+                &backups.infos,
+                (&tracked(&filter(kinds)), None),
+                &RULES,
+                &listener,
+            )
+            .await
         };
         let mut kinds = Arc::new(KindCatalog::default());
         Arc::make_mut(&mut kinds).add_backup(&backups.opened).await?;
         let (mut timeline, mut unread) = search(&kinds).await?;
         // The name may belong to a kind that only older backups have.
-        if !kinds.is_empty() && (runs_of(&timeline, &filter(&kinds)).is_empty() || text.contains(',')) {
+        if !kinds.is_empty()
+            && (runs_of(&timeline, &filter(&kinds)).is_empty() || text.contains(','))
+        {
             let newest = kinds.clone();
             Arc::make_mut(&mut kinds).add_history(&reader, &backups.infos).await?;
             if kinds != newest {
@@ -357,12 +374,22 @@ async fn search_repository(
     };
     let unread = unread.into_iter().chain(removed).map(view).collect();
     let wanted = filter(&kinds);
-let is_unknown = !timeline.steps.iter().flat_map(|it| &it.pairs).any(|it| wanted(&it.item));
+    let is_unknown = !timeline.steps.iter().flat_map(|it| &it.pairs).any(|it| wanted(&it.item));
     let items = &backups.opened.manifest().items;
     let alike = is_unknown.then(|| sources::history::nearest(text, items)).flatten().map(path_of);
     let (files, bucket) =
         (Vec::new(), session.bucket().map(|it| crate::shell::bucket_args(it.url(), it.time())));
-    Ok(HistorySearchResult { cluster, files, bucket, timeline, wanted, rendered, unread, alike, kinds })
+    Ok(HistorySearchResult {
+        cluster,
+        files,
+        bucket,
+        timeline,
+        wanted,
+        rendered,
+        unread,
+        alike,
+        kinds,
+    })
 }
 
 async fn only_cluster(repository: &Repository, object: &str) -> Result<String> {
@@ -430,7 +457,9 @@ async fn search_files(
     Ok(HistorySearchResult {
         cluster: first.cluster_name,
         files,
-        bucket: None, timeline, wanted,
+        bucket: None,
+        timeline,
+        wanted,
         rendered,
         unread,
         alike,

@@ -33,19 +33,30 @@ pub(super) struct Deletions<'t> {
 impl<'t> Deletions<'t> {
     pub(super) fn of(timeline: &'t Timeline) -> Self {
         let histories = ItemHistories::new(timeline);
-        let has_namespaces = histories.runs.values().flatten().any(|it| namespace_name(it.item).is_some() && !timeline.is_live(it));
-        let objects = histories.lost_versions(&|item| has_namespaces && sources::kind_of_object(item).is_some());
-        let mut namespaces = histories.events(objects.iter().filter(|it| !histories.is_transient(it.item)));
+        let has_namespaces = histories
+            .runs
+            .values()
+            .flatten()
+            .any(|it| namespace_name(it.item).is_some() && !timeline.is_live(it));
+        let objects = histories
+            .lost_versions(&|item| has_namespaces && sources::kind_of_object(item).is_some());
+        let mut namespaces =
+            histories.events(objects.iter().filter(|it| !histories.is_transient(it.item)));
         namespaces.retain(|it| it.namespace.is_some());
         Self { histories, namespaces }
     }
 
     /// Returns the deletions of an item, newest first.
     pub(super) fn of_item(&self, runs: &ItemRuns<'t>) -> Vec<Event<'t>> {
-        let own = self.namespaces.iter().filter(|it| it.namespace.is_some_and(|it| it.key == runs[0].item.key));
+        let own = self
+            .namespaces
+            .iter()
+            .filter(|it| it.namespace.is_some_and(|it| it.key == runs[0].item.key));
         let versions = self.histories.lost_versions_of(runs);
         match Vec::from_iter(own.cloned()) {
-            own if own.is_empty() => versions.iter().rev().flat_map(|it| self.histories.events([it])).collect(),
+            own if own.is_empty() => {
+                versions.iter().rev().flat_map(|it| self.histories.events([it])).collect()
+            }
             own => own,
         }
     }
@@ -58,7 +69,10 @@ pub(super) fn deletion_args(timeline: &Timeline, event: &Event<'_>) -> Option<Ve
         return Some(event_args(timeline, event));
     }
     let backup = vec!["--backup".to_owned(), before.id().to_string()];
-    Some([backup, item_flags(timeline, event), target_args(event.versions[0].item, before, false)].concat())
+    Some(
+        [backup, item_flags(timeline, event), target_args(event.versions[0].item, before, false)]
+            .concat(),
+    )
 }
 
 /// Returns each field of an item that matches a search, with each period in which it did. The newest

@@ -11,15 +11,15 @@ use bundle::{Item, ItemKind};
 use neuvector_format::{endpoint, is_replaced_rule, is_rule};
 use proto_types::Code;
 use source_http::{SnapshotOrigin, is_record_of};
-pub(crate) use source_kubernetes::{defined_namespace, object_name};
-pub(crate) use sources::history::is_deleted;
 use source_kubernetes::{KubeConnection, ObjectName};
+pub(crate) use source_kubernetes::{defined_namespace, object_name};
 use source_neuvector::is_key;
 use source_neuvector::restore::NeuVectorTarget;
 use source_vault::consul::restore::ConsulTarget;
 use source_vault::restore::VaultTarget;
 use source_vault::{RestorableVersion, version_to_restore};
 pub(crate) use source_vault::{is_identity, newest_version};
+pub(crate) use sources::history::is_deleted;
 use vault_format::Product;
 
 use crate::{Error, Result};

@@ -47,7 +47,16 @@ impl PlanCaveats {
         let (held, loss) = Box::pin(stops::after_loss(context, opened, plan)).await;
         // The other stops offer backups by name, and a named backup needs no consent.
         let stop = stops::access(context, opened, plan).or(gap).or(loss);
-        Ok(Self { trust: TrustView::of(opened), unmet, dangling, complete, sources, carried, held, stop })
+        Ok(Self {
+            trust: TrustView::of(opened),
+            unmet,
+            dangling,
+            complete,
+            sources,
+            carried,
+            held,
+            stop,
+        })
     }
 
     /// Returns the notes that precede the plan.

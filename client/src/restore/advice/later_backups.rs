@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use backup::OpenedBackup;
 use backup::history::{self, HistoryItemFilter, HistoryReader, ItemChangeKind};
-use backup::timeline::{ItemHistories, ItemRuns, Timeline};
 use backup::restore::RestorePlan;
 use backup::store::BackupSelector;
 use backup::text::escape::plain;
+use backup::timeline::{ItemHistories, ItemRuns, Timeline};
 use bundle::{BundleOrigin, Item, ItemKey};
 use proto::v1::ReadPurpose;
 use proto_types::{Code, Sequence};
@@ -76,7 +76,11 @@ pub(crate) async fn attach_last_values(
     let timeline = timeline_since(context, oldest, &wanted).await?;
     let (runs, mut later) = (timeline.version_runs(), BTreeMap::<Sequence, Vec<&Item>>::new());
     for (backup, item) in chosen {
-        let Some((start, runs)) = timeline.place_of(backup.info().sequence).zip(runs.get(&item.key)) else { continue };
+        let Some((start, runs)) =
+            timeline.place_of(backup.info().sequence).zip(runs.get(&item.key))
+        else {
+            continue;
+        };
         for place in backups_with_later_values(&timeline, item, start, runs) {
             let sequence = timeline.backups[place].info.sequence;
             later.entry(sequence).or_default().push(item);
@@ -111,11 +115,19 @@ pub(crate) async fn attach_last_values(
 /// Returns the backups after `start` in which a secret is soft-deleted and has changed, oldest first.
 /// Version numbers cannot rule one out, because they restart if the metadata is deleted. For an entity
 /// or group, returns the first backup that lacks it.
-fn backups_with_later_values(timeline: &Timeline, item: &Item, start: usize, runs: &ItemRuns<'_>) -> Vec<usize> {
+fn backups_with_later_values(
+    timeline: &Timeline,
+    item: &Item,
+    start: usize,
+    runs: &ItemRuns<'_>,
+) -> Vec<usize> {
     let (mut found, mut last, mut was_deleted) = (Vec::new(), item, false);
     for run in runs.iter().rev().filter(|it| it.first < start) {
         if run.change == ItemChangeKind::Deleted {
-            let is_complete = |at: &usize| timeline.backups[*at].source_status(&item.key.source) == Some(&bundle::Completeness::Complete);
+            let is_complete = |at: &usize| {
+                timeline.backups[*at].source_status(&item.key.source)
+                    == Some(&bundle::Completeness::Complete)
+            };
             match (run.last..=run.first).rev().find(is_complete) {
                 Some(place) if is_identity(item) => return vec![place],
                 proof => was_deleted |= proof.is_some(),
@@ -148,7 +160,11 @@ fn successor_warning(backup: &OpenedBackup, key: &ItemKey) -> Option<String> {
 }
 
 /// Reads the timeline from `oldest` to the newest backup.
-async fn timeline_since(context: &RestoreContext<'_>, oldest: &OpenedBackup, wanted: &HistoryItemFilter) -> Result<Timeline> {
+async fn timeline_since(
+    context: &RestoreContext<'_>,
+    oldest: &OpenedBackup,
+    wanted: &HistoryItemFilter,
+) -> Result<Timeline> {
     let (repository, info) = (context.session.repository()?, oldest.info());
     let mut backups = repository.backup_infos(&info.cluster_name, Some(info.committed_ms)).await?;
     backups.retain(|it| it.sequence >= info.sequence);
@@ -159,18 +175,28 @@ async fn timeline_since(context: &RestoreContext<'_>, oldest: &OpenedBackup, wan
     bar.finish();
     let (timeline, unread) = read?;
     for (backup, reason) in unread {
-        context.session.observer().warn(&format!("cannot check backup {backup} for newer items: {reason}"));
+        context
+            .session
+            .observer()
+            .warn(&format!("cannot check backup {backup} for newer items: {reason}"));
     }
     Ok(timeline)
 }
 
 /// Returns the newest backup if it has any `wanted` item, or else the one before their last deletion.
-async fn find(context: &RestoreContext<'_>, opened: &OpenedBackup, wanted: &HistoryItemFilter) -> Result<Option<Sequence>> {
+async fn find(
+    context: &RestoreContext<'_>,
+    opened: &OpenedBackup,
+    wanted: &HistoryItemFilter,
+) -> Result<Option<Sequence>> {
     let timeline = timeline_since(context, opened, wanted).await?;
     let histories = ItemHistories::new(&timeline);
     let place = match histories.runs.values().any(|runs| timeline.is_live(&runs[0])) {
         true => Some(0),
-        false => histories.events(&histories.lost_versions(&**wanted)).first().and_then(|it| it.before(&timeline)),
+        false => histories
+            .events(&histories.lost_versions(&**wanted))
+            .first()
+            .and_then(|it| it.before(&timeline)),
     };
     Ok(place.map(|it| timeline.backups[it].info.sequence).filter(|it| *it > opened.info().sequence))
 }

@@ -31,7 +31,8 @@ pub(crate) async fn check(
                 titles(carried)
             );
             let history = "run `strongroom history NAME` to see when an item was last read";
-            Error::new(Code::Partial, message).with_remedy(advice.unwrap_or_else(|| history.to_owned()))
+            Error::new(Code::Partial, message)
+                .with_remedy(advice.unwrap_or_else(|| history.to_owned()))
         }
         RestoreVerdict::Restored | RestoreVerdict::Previewed => return Ok(()),
         RestoreVerdict::SkippedTerminating { is_everything } => {

@@ -26,7 +26,7 @@ pub struct BackupBeforeDeletion {
     pub cause: String,
     /// Reasons why the user may want another backup.
     pub warnings: Vec<String>,
-    }
+}
 
 impl BackupBeforeDeletion {
     /// Returns the location to pass to [`restore`](crate::restore::restore()).
@@ -64,14 +64,16 @@ pub async fn before_deletion(
     let mut histories = ItemHistories::new(&timeline);
     histories.counts_dropped_sources = request.source.is_some();
     let lost = LostItems::find(&reader, histories, &selection).await?;
-    let (found, id) = (lost.before_deletion().await?, |place: usize| timeline.backups[place].info.id());
+    let (found, id) =
+        (lost.before_deletion().await?, |place: usize| timeline.backups[place].info.id());
 
     // The last version may be in a backup that lists no items.
     let shown = found.as_ref().map_or(0, |it| it.event.versions[0].shown + 1);
     let periods = timeline.undecrypted_periods();
     let hiding = periods.iter().find(|period| {
         let mut statuses = timeline.backups[*period.places.start()].source_statuses.iter();
-        let is_usable = found.as_ref().is_some_and(|it| it.event.versions.iter().all(|it| it.places.is_some()));
+        let is_usable =
+            found.as_ref().is_some_and(|it| it.event.versions.iter().all(|it| it.places.is_some()));
         period.places.contains(&shown)
             && !is_usable
             && statuses.any(|it| it.source == period.source && needs_decrypted(request, it))
@@ -79,7 +81,9 @@ pub async fn before_deletion(
     if let Some(later) = hiding.map(|period| UndecryptedBackups::of(&timeline, period)) {
         let message = format!("cannot tell which backup precedes the deletion: {}", later.cause());
         let earlier = hiding.and_then(|it| timeline.backups.get(it.places.end() + 1));
-        let earlier = earlier.map(|it| format!(". For the versions from before that time, pass --backup {}", it.info.id()));
+        let earlier = earlier.map(|it| {
+            format!(". For the versions from before that time, pass --backup {}", it.info.id())
+        });
         return Err(Error::new(Code::Partial, message).with_remedy(plain(&format!(
             "instead of --at, {}{}. For a secret that is only soft-deleted, pass --deleted",
             later.advice(),
@@ -113,7 +117,13 @@ pub async fn before_deletion(
                     id(event.start(&timeline)?)
                 ))
             }));
-            (place, format!("it precedes the deletion of {}", describe_event(&timeline, &found.event, zone)))
+            (
+                place,
+                format!(
+                    "it precedes the deletion of {}",
+                    describe_event(&timeline, &found.event, zone)
+                ),
+            )
         }
         None => {
             check_source(&backups.opened, request.source.as_deref())?;

@@ -90,7 +90,12 @@ pub(crate) async fn find(context: &RestoreContext<'_>) -> Result<Option<ChosenVe
             let before = infos.iter().find(|it| it.sequence.get() <= loss.start);
             before.map(|it| it.committed_ms.minus_millis(LOSS_LEAD_MILLIS))
         }
-        None if start.is_some() || !request.objects.names.is_empty() || !request.include.is_empty() => start,
+        None if start.is_some()
+            || !request.objects.names.is_empty()
+            || !request.include.is_empty() =>
+        {
+            start
+        }
         None => Some(window.until.unwrap_or(infos[0].committed_ms).minus_millis(RECENT_MILLIS)),
     };
     loop {
@@ -103,7 +108,14 @@ pub(crate) async fn find(context: &RestoreContext<'_>) -> Result<Option<ChosenVe
         histories.counts_dropped_sources = loss.is_some();
         let mut lost = LostItems::find(&reader, histories, &selection).await?;
         let unclear = if loss.is_none() { mark_replaced(&mut lost).await? } else { Vec::new() };
-        let history = History { context, cluster, lost: &lost, timeline: &timeline, window, loss: loss.as_ref() };
+        let history = History {
+            context,
+            cluster,
+            lost: &lost,
+            timeline: &timeline,
+            window,
+            loss: loss.as_ref(),
+        };
         if loss.is_none() && window.since.is_none() {
             match history.recent_window()? {
                 None if read.len() < infos.len() => {
@@ -122,10 +134,13 @@ pub(crate) async fn find(context: &RestoreContext<'_>) -> Result<Option<ChosenVe
 /// Turns a change into a deletion if a new rule took the ID of a deleted one between two backups.
 /// Returns the changes that may be either.
 async fn mark_replaced<'t>(lost: &mut LostItems<'t>) -> Result<Versions<'t>> {
-    let is_changed_rule = |it: &LostVersion<'_>| it.successor.is_some() && rule_key(it.item).is_some();
-    let contents = lost.sides(&Vec::from_iter(lost.versions.iter().filter(|it| is_changed_rule(it)))).await?;
+    let is_changed_rule =
+        |it: &LostVersion<'_>| it.successor.is_some() && rule_key(it.item).is_some();
+    let contents =
+        lost.sides(&Vec::from_iter(lost.versions.iter().filter(|it| is_changed_rule(it)))).await?;
     let mut unclear = Vec::new();
-    for (version, sides) in lost.versions.iter_mut().filter(|it| is_changed_rule(it)).zip(contents) {
+    for (version, sides) in lost.versions.iter_mut().filter(|it| is_changed_rule(it)).zip(contents)
+    {
         match sides.and_then(|[old, new]| is_replaced(version.item, &old, &new)) {
             Some(true) => version.successor = None,
             Some(false) => {}
@@ -150,7 +165,11 @@ impl<'a> History<'a> {
     fn is_inside(&self, place: usize) -> bool {
         match self.loss {
             Some(loss) => loss.has(self.timeline.backups[place].info.sequence),
-            None => self.timeline.is_within(place, self.window.since.unwrap_or_default(), self.window.until),
+            None => self.timeline.is_within(
+                place,
+                self.window.since.unwrap_or_default(),
+                self.window.until,
+            ),
         }
     }
 
@@ -164,8 +183,13 @@ impl<'a> History<'a> {
     /// revoke it, and part of its storage would be inconsistent.
     fn vault_storage(&self) -> impl Fn(&Item) -> bool {
         let runs = self.lost.histories.runs.iter();
-        let folders = Vec::from_iter(runs.filter_map(|(key, runs)| Some((&key.source, vault_storage_folder(runs[0].item)?))));
-        move |item| folders.iter().any(|it| *it.0 == item.key.source && item.key.path.starts_with(it.1))
+        let folders =
+            Vec::from_iter(runs.filter_map(|(key, runs)| {
+                Some((&key.source, vault_storage_folder(runs[0].item)?))
+            }));
+        move |item| {
+            folders.iter().any(|it| *it.0 == item.key.source && item.key.path.starts_with(it.1))
+        }
     }
 
     /// Handles a request without a start. Returns the window of the last deletions of named items, or `None` if
@@ -173,7 +197,10 @@ impl<'a> History<'a> {
     fn recent_window(&self) -> Result<Option<DeletionWindow>> {
         let is_stored = self.vault_storage();
         let open = self.lost.deletions().filter(|it| {
-            self.is_inside(it.shown) && !it.is_back() && self.has_target(it.item) && !is_stored(it.item)
+            self.is_inside(it.shown)
+                && !it.is_back()
+                && self.has_target(it.item)
+                && !is_stored(it.item)
         });
         let open = Vec::from_iter(open);
         let last = HashMap::<_, _>::from_iter(open.iter().map(|it| (&it.item.key, (*it).clone())));
@@ -194,10 +221,14 @@ impl<'a> History<'a> {
         let mut choices = self.context.event_choices(self.timeline, events);
         let omitted = choices.drain(choices.len().min(OFFERED_MAX)..).count();
         let all = Vec::from_iter(events.iter().flat_map(|it| it.versions.iter().cloned()));
-        if events.len() > 1 && all.iter().all(|it| target_of(&self.context.request.targets, it.item).is_some()) {
-            let command = self.context.window_command(self.window_of(&all, true).to_args(self.cluster));
+        if events.len() > 1
+            && all.iter().all(|it| target_of(&self.context.request.targets, it.item).is_some())
+        {
+            let command =
+                self.context.window_command(self.window_of(&all, true).to_args(self.cluster));
             let backup = &self.timeline.backups[events[0].before(self.timeline).unwrap_or(0)].info;
-            let description = format!("all {} deletions, {}", events.len(), count(all.len() as u64, "item"));
+            let description =
+                format!("all {} deletions, {}", events.len(), count(all.len() as u64, "item"));
             choices.push(Choice::new(ChoiceReason::Deletion, backup, &description, command));
         }
         let problem = match omitted {
@@ -211,7 +242,9 @@ impl<'a> History<'a> {
     fn horizon(&self) -> String {
         let sources = self.timeline.backups.iter().take(1).flat_map(|it| &it.source_statuses);
         let sources = sources.map(|it| &it.source).filter(|it| self.is_selected(it));
-        let readings = sources.map(|it| ages::describe(it, self.timeline.backups[0].reading(it), self.context.session));
+        let readings = sources.map(|it| {
+            ages::describe(it, self.timeline.backups[0].reading(it), self.context.session)
+        });
         format!("Later deletions are unknown: {}", Vec::from_iter(readings).join(", "))
     }
 
@@ -223,31 +256,50 @@ impl<'a> History<'a> {
     /// Returns a view with the parts of the window that are unknown, and warns about them.
     fn view(&self, unread: &UnreadBackups) -> DeletionsView {
         let (timeline, observer) = (self.timeline, self.context.session.observer());
-        let first = (0..timeline.backups.len()).rfind(|place| self.is_inside(*place)).map_or(0, |it| it + 1);
-        let unread = unread.iter().filter(|it| timeline.backups.get(first).is_none_or(|older| it.0 > older.info.sequence));
+        let first = (0..timeline.backups.len())
+            .rfind(|place| self.is_inside(*place))
+            .map_or(0, |it| it + 1);
+        let unread = unread.iter().filter(|it| {
+            timeline.backups.get(first).is_none_or(|older| it.0 > older.info.sequence)
+        });
         let unread = unread.map(|(sequence, reason)| UnreadView {
             point: BackupId::new(self.cluster, *sequence).to_string(),
             reason: reason.clone(),
         });
-        let mut view = DeletionsView { items: 0, points: Vec::new(), caveats: Vec::new(), unread: unread.collect() };
+        let mut view = DeletionsView {
+            items: 0,
+            points: Vec::new(),
+            caveats: Vec::new(),
+            unread: unread.collect(),
+        };
         for period in &timeline.undecrypted_periods() {
             // The deletions of the period show in the backup that follows it.
             let mut places = period.places.start().saturating_sub(1)..=*period.places.end();
             let mut statuses = timeline.backups[*period.places.start()].source_statuses.iter();
             let matters = |it: &bundle::SourceStatus| {
-                it.source == period.source && self.is_selected(&it.source) && needs_decrypted(&self.context.request, it)
+                it.source == period.source
+                    && self.is_selected(&it.source)
+                    && needs_decrypted(&self.context.request, it)
             };
             if statuses.any(matters) && places.any(|it| self.is_inside(it)) {
                 let backups = UndecryptedBackups::of(timeline, period);
                 let before = timeline.backups.get(period.places.end() + 1).map(|it| {
-                    plain(&format!(". For the versions from before that time, use --backup {}", it.info.id()))
+                    plain(&format!(
+                        ". For the versions from before that time, use --backup {}",
+                        it.info.id()
+                    ))
                 });
                 observer.warn(&(backups.warning() + &before.unwrap_or_default()));
-                view.unread.push(UnreadView { point: backups.newest.id().to_string(), reason: backups.cause() });
+                view.unread.push(UnreadView {
+                    point: backups.newest.id().to_string(),
+                    reason: backups.cause(),
+                });
             }
         }
         let newest = timeline.backups.iter().take(1).flat_map(|it| &it.source_statuses);
-        for status in newest.filter(|it| it.state != Completeness::Complete && self.is_selected(&it.source)) {
+        for status in
+            newest.filter(|it| it.state != Completeness::Complete && self.is_selected(&it.source))
+        {
             observer.warn(&plain(&format!(
                 "source {} is not complete in the newest backup, so its latest deletions may be unknown",
                 status.source
@@ -257,10 +309,19 @@ impl<'a> History<'a> {
     }
 
     /// Chooses the versions of the window or the loss.
-    async fn choose(&self, unread: &UnreadBackups, mut unclear: Versions<'a>) -> Result<ChosenVersions> {
+    async fn choose(
+        &self,
+        unread: &UnreadBackups,
+        mut unclear: Versions<'a>,
+    ) -> Result<ChosenVersions> {
         let (context, lost, mut view) = (self.context, self.lost, self.view(unread));
         let unreadable = lost.unreadable.iter().filter(|it| self.is_inside(it.shown));
-        view.add(context, DeletionCaveat::Unreadable, &Vec::from_iter(unreadable.map(|it| it.item)), "");
+        view.add(
+            context,
+            DeletionCaveat::Unreadable,
+            &Vec::from_iter(unreadable.map(|it| it.item)),
+            "",
+        );
         unclear.retain(|it| self.is_inside(it.shown) && it.aftermath == Aftermath::Different);
         self.name_other_versions(&items(&unclear), &mut view);
 
@@ -289,7 +350,8 @@ impl<'a> History<'a> {
     /// Removes and reports the versions that no target can restore, or that must not run again.
     fn keep_restorable(&self, versions: &mut Versions<'a>, view: &mut DeletionsView) {
         // Helm prunes a release's history in every upgrade.
-        let is_revision = |it: &Item| self.lost.is_routine(it) && !self.lost.histories.is_transient(it);
+        let is_revision =
+            |it: &Item| self.lost.is_routine(it) && !self.lost.histories.is_transient(it);
         let mut revisions: Vec<_> = versions.extract_if(.., |it| is_revision(it.item)).collect();
         revisions.retain(|it| it.successor.is_none());
         view.add(self.context, DeletionCaveat::EarlierRevision, &items(&revisions), "");
@@ -314,9 +376,7 @@ impl<'a> History<'a> {
         );
         let unknown: Vec<_> = versions.extract_if(.., |it| it.places.is_none()).collect();
         view.add(self.context, DeletionCaveat::Unreadable, &items(&unknown), "");
-        let others: Vec<_> = versions
-            .extract_if(.., |it| !self.has_target(it.item))
-            .collect();
+        let others: Vec<_> = versions.extract_if(.., |it| !self.has_target(it.item)).collect();
         let mut others = items(&others);
         others.retain(|it| it.kind != ItemKind::Directory);
         let flag = |item: &Item| usual_target_flag([item].into_iter());
@@ -339,11 +399,7 @@ impl<'a> History<'a> {
 
     fn window_of(&self, versions: &[LostVersion<'_>], takes_all_groups: bool) -> DeletionWindow {
         let times = || versions.iter().map(|it| self.time(it.shown));
-        DeletionWindow {
-            since: times().min(),
-            until: times().max(),
-            takes_all_groups,
-        }
+        DeletionWindow { since: times().min(), until: times().max(), takes_all_groups }
     }
 
     fn select_window(
@@ -359,20 +415,25 @@ impl<'a> History<'a> {
         let advice = ". If Vault has lost its data, restore its folder from one backup";
         view.add(self.context, DeletionCaveat::VaultStorage, &items(&storage), advice);
         // Once an item's last version is back, an earlier deletion must not replace it.
-        let last: HashMap<&ItemKey, bool> = inside.iter().map(|it| (&it.item.key, it.is_back())).collect();
+        let last: HashMap<&ItemKey, bool> =
+            inside.iter().map(|it| (&it.item.key, it.is_back())).collect();
         inside.retain(|it| !it.is_back());
         let superseded: Vec<_> = inside.extract_if(.., |it| last[&it.item.key]).collect();
         self.name_other_versions(&items(&superseded), view);
         self.keep_restorable(&mut inside, view);
 
         let times = BTreeSet::from_iter(inside.iter().map(|it| self.time(it.shown)));
-        let pauses = times.iter().zip(times.iter().skip(1)).filter(|it| it.1.millis_since(*it.0) > GROUP_GAP_MILLIS);
+        let pauses = times
+            .iter()
+            .zip(times.iter().skip(1))
+            .filter(|it| it.1.millis_since(*it.0) > GROUP_GAP_MILLIS);
         let groups = pauses.count() + 1;
         let problem = if groups > 1 && !window.takes_all_groups {
             Some(format!("the window has {groups} groups of deletions, and some may be intended"))
         } else {
             let is_foreign = |it: &LostVersion<'_>| {
-                it.item.kind != ItemKind::Directory && target_of(&self.context.request.targets, it.item).is_none()
+                it.item.kind != ItemKind::Directory
+                    && target_of(&self.context.request.targets, it.item).is_none()
             };
             inside.iter().any(is_foreign).then(|| "the deleted items need a target".to_owned())
         };
@@ -394,14 +455,14 @@ impl<'a> History<'a> {
             }
             None => {
                 since.millis_since(self.time(it.shown)) <= GROUP_GAP_MILLIS
-                    || it.gone.is_some_and(|gone| {
-                        self.timeline.is_within(gone, since, window.until)
-                    })
+                    || it
+                        .gone
+                        .is_some_and(|gone| self.timeline.is_within(gone, since, window.until))
             }
         };
         outside.retain(is_near);
         self.name_omitted(outside, &inside, view);
-if let Some(oldest) = self
+        if let Some(oldest) = self
             .timeline
             .backups
             .last()
@@ -429,9 +490,17 @@ if let Some(oldest) = self
             others.extract_if(.., |it| chosen.contains_key(&it.item.key)).collect();
         repeated.retain(|it| !it.item.same_value(chosen[&it.item.key]));
         self.name_other_versions(&items(&repeated), view);
-        others.retain(|it| it.aftermath == Aftermath::Missing && !self.lost.is_routine(it.item) && self.has_target(it.item));
+        others.retain(|it| {
+            it.aftermath == Aftermath::Missing
+                && !self.lost.is_routine(it.item)
+                && self.has_target(it.item)
+        });
         for event in self.lost.histories.events(&others) {
-            let advice = match self.context.event_choices(self.timeline, std::slice::from_ref(&event)).first() {
+            let advice = match self
+                .context
+                .event_choices(self.timeline, std::slice::from_ref(&event))
+                .first()
+            {
                 Some(choice) => format!(". For these items, run `{}`", choice.command),
                 None => ". `strongroom find --deleted` shows their last backups".to_owned(),
             };
@@ -447,13 +516,18 @@ if let Some(oldest) = self
     ) -> Result<Versions<'a>> {
         let mut chosen = loss.versions(self.lost).await?;
         let own = HashSet::<_>::from_iter(chosen.iter().map(|it| (&it.item.key, it.shown)));
-        let is_unrelated = |it: &LostVersion<'_>| it.successor.is_none() && !own.contains(&(&it.item.key, it.shown));
+        let is_unrelated = |it: &LostVersion<'_>| {
+            it.successor.is_none() && !own.contains(&(&it.item.key, it.shown))
+        };
         let unrelated = Vec::from_iter(inside.into_iter().filter(is_unrelated));
-        let is_later = |it: &LostVersion<'_>| self.timeline.backups[it.shown].info.sequence.get() > loss.end;
+        let is_later =
+            |it: &LostVersion<'_>| self.timeline.backups[it.shown].info.sequence.get() > loss.end;
         let later = others.iter().filter(|it| it.successor.is_some() && is_later(it));
         let later: HashSet<&ItemKey> = later.map(|it| &it.item.key).collect();
         let changed = chosen.iter().filter(|it| {
-            it.successor.is_some() && it.aftermath == Aftermath::Different && later.contains(&it.item.key)
+            it.successor.is_some()
+                && it.aftermath == Aftermath::Different
+                && later.contains(&it.item.key)
         });
         view.add(
             self.context,
@@ -461,7 +535,7 @@ if let Some(oldest) = self
             &Vec::from_iter(changed.map(|it| it.item)),
             ". To keep an item, pass --exclude",
         );
-        
+
         // The other versions of such an item are the damaged ones that its restore replaced.
         let edited = chosen.iter().filter(|it| it.aftermath == Aftermath::Edited);
         let edited: HashSet<&ItemKey> = edited.map(|it| &it.item.key).collect();
@@ -492,18 +566,25 @@ if let Some(oldest) = self
 
     fn nothing_matches(&self) -> Error {
         if let Some(loss) = self.loss {
-            return Error::new(Code::NothingMatches, format!("no item of loss {} is selected", loss.id()))
-                .with_remedy("use the target that the finding names, and omit any other filters");
+            return Error::new(
+                Code::NothingMatches,
+                format!("no item of loss {} is selected", loss.id()),
+            )
+            .with_remedy("use the target that the finding names, and omit any other filters");
         }
         let place = if self.window.since.is_some() { " in this window" } else { "" };
         let message = format!(
             "nothing to restore: no selected item that was deleted{place} is still missing. {}",
             self.horizon()
         );
-        let mut remedy = "check the window and the selection. If the items were deleted after that time, \
-                          take another backup, and repeat this command".to_owned();
+        let mut remedy =
+            "check the window and the selection. If the items were deleted after that time, \
+                          take another backup, and repeat this command"
+                .to_owned();
         // A restore of the newest backup would also revert every other change, so it is only previewed.
-        if let Some(newest) = self.timeline.backups.first().filter(|_| has_cluster(&self.context.request.targets)) {
+        if let Some(newest) =
+            self.timeline.backups.first().filter(|_| has_cluster(&self.context.request.targets))
+        {
             let preview = self.context.backup_command(&newest.info.id().to_string()).previewed();
             remedy += &format!(
                 ". If PVCs are being deleted, first preview the newest backup for the command that keeps \
@@ -512,10 +593,15 @@ if let Some(oldest) = self
             );
         }
         let is_unread = |backup: &backup::timeline::BackupMetadata| {
-            backup.source_statuses.iter().any(|it| self.is_selected(&it.source) && !backup.was_read(&it.source))
+            backup
+                .source_statuses
+                .iter()
+                .any(|it| self.is_selected(&it.source) && !backup.was_read(&it.source))
         };
-        let is_unknown = self.timeline.backups.first().is_some_and(is_unread) && self.window.until.is_none();
-        Error::new(if is_unknown { Code::Partial } else { Code::NothingMatches }, plain(&message)).with_remedy(remedy)
+        let is_unknown =
+            self.timeline.backups.first().is_some_and(is_unread) && self.window.until.is_none();
+        Error::new(if is_unknown { Code::Partial } else { Code::NothingMatches }, plain(&message))
+            .with_remedy(remedy)
     }
 
     /// Chooses one version of each item, and the backups to take them from.
@@ -562,7 +648,8 @@ if let Some(oldest) = self
             ". Items that were only in those backups are unknown",
         );
         let last = chosen.iter().filter(|it| it.item.kind != ItemKind::Directory);
-        let last = Vec::from_iter(last.filter_map(|it| Some((*it.places.as_ref()?.start(), it.item))));
+        let last =
+            Vec::from_iter(last.filter_map(|it| Some((*it.places.as_ref()?.start(), it.item))));
         let ages = SourceAge::before_deletions(timeline, &last);
         let carried = last.iter().filter(|it| timeline.backups[it.0].is_unread(it.1));
         let carried = carried.map(|it| it.1.clone()).collect();
@@ -585,6 +672,6 @@ if let Some(oldest) = self
             (self.timeline.backups[place].info.sequence, items.into_iter().cloned().collect())
         };
         let backups = backups.into_iter().map(owned).collect();
-ChosenVersions { backups, loss: None, view, ages, carried, window }
+        ChosenVersions { backups, loss: None, view, ages, carried, window }
     }
 }

@@ -2,7 +2,6 @@
 
 use std::collections::HashSet;
 
-
 use backup::text::escape::plain;
 use bundle::Item;
 use proto_types::{Code, count};
@@ -148,4 +147,3 @@ impl DeletionsView {
             .with_remedy("run `strongroom find --deleted` for the items that are still missing, and the commands that restore them"))
     }
 }
-

@@ -31,7 +31,8 @@ pub(crate) async fn open(
 ) -> Result<ClusterBackups> {
     let repository = session.repository()?;
     let heads = Mutex::new(repository.heads()?);
-    let backups = repository.open_history(cluster, since, std::slice::from_ref(key), &heads).await?;
+    let backups =
+        repository.open_history(cluster, since, std::slice::from_ref(key), &heads).await?;
     repository.save_heads(&mut lock(&heads))?;
     Ok(backups)
 }
@@ -44,7 +45,9 @@ pub(crate) async fn read(
     selection: &Selection,
 ) -> Result<(Timeline, UnreadBackups)> {
     let (bar, progress) = session.manifest_progress();
-    let read = timeline::read(reader, backups, (&selection.tracked(&RULES), None), &RULES, &progress).await;
+    let read =
+        timeline::read(reader, backups, (&selection.tracked(&RULES), None), &RULES, &progress)
+            .await;
     bar.finish();
     Ok(read?)
 }
@@ -57,7 +60,8 @@ pub(crate) async fn selection(
 ) -> Result<Selection> {
     let (query, mut catalog) = (&request.objects, KindCatalog::default());
     let has_patterns = !request.include.is_empty() || !request.exclude.is_empty();
-    let is_explicit = !query.names.is_empty() || !query.kinds.is_empty() || !request.include.is_empty();
+    let is_explicit =
+        !query.names.is_empty() || !query.kinds.is_empty() || !request.include.is_empty();
     if is_explicit || has_patterns {
         catalog.add_backup(reader.through).await?;
     }
@@ -101,7 +105,7 @@ fn parts(
         let release = |name: &String| -> Result<SelectionPart> {
             let query = ObjectQuery { helm_releases: vec![name.clone()], ..query.clone() };
             part(format!("Helm release {name}"), &query, &request.include)
-};
+        };
         query.helm_releases.iter().map(release).collect()
     } else if query.namespaces.len() > 1 {
         let namespace = |name: &String| {

@@ -59,9 +59,13 @@ impl RecordedLoss {
     /// Describes a finding that holds backups. If `backup` cannot decrypt its scope, that is the whole source.
     pub(crate) fn of(finding: v1::Finding, backup: &OpenedBackup) -> Self {
         let scope = decrypt_scope(&finding, backup).unwrap_or_else(|| {
-            let mut own = backup.manifest().items.iter().filter(|it| it.key.source == finding.subject);
+            let mut own =
+                backup.manifest().items.iter().filter(|it| it.key.source == finding.subject);
             LossScope {
-                source_kind: own.find_map(sources::kind_of_object).map_or("", |it| it.name).to_owned(),
+                source_kind: own
+                    .find_map(sources::kind_of_object)
+                    .map_or("", |it| it.name)
+                    .to_owned(),
                 has_overwrites: [MASS_OVERWRITE.name, FILES_EMPTIED.name].contains(&&*finding.kind),
                 ..LossScope::default()
             }
@@ -69,13 +73,18 @@ impl RecordedLoss {
         // A record can hold a backup from before its last good one, if it began earlier than first reported.
         let record = finding.loss.clone().unwrap_or_default();
         let held = finding.held_points.iter().copied().filter(|_| record.merged.is_empty());
-        let start = held.chain(Some(record.last_good_point).filter(|it| *it > 0)).min().unwrap_or(0);
+        let start =
+            held.chain(Some(record.last_good_point).filter(|it| *it > 0)).min().unwrap_or(0);
         let end = if record.end_point == 0 { u64::MAX } else { record.end_point };
         Self { finding, scope, start, end }
     }
 
     /// Finds the loss `id`. Fails unless its scope can be decrypted.
-    pub(super) async fn find(context: &RestoreContext<'_>, newest: &OpenedBackup, id: u64) -> Result<Self> {
+    pub(super) async fn find(
+        context: &RestoreContext<'_>,
+        newest: &OpenedBackup,
+        id: u64,
+    ) -> Result<Self> {
         let cluster = &newest.info().cluster_name;
         let findings = context.session.repository()?.findings(cluster).await?;
         let records = findings.into_iter().filter_map(|it| it.loss.clone().map(|loss| (it, loss)));
@@ -88,7 +97,9 @@ impl RecordedLoss {
                         "loss {id} of {cluster} was merged into loss {}, which holds its backup but not its scope",
                         loss.id
                     ),
-                    None => format!("{cluster} has no loss {id}; it may have been cleared, or have expired"),
+                    None => format!(
+                        "{cluster} has no loss {id}; it may have been cleared, or have expired"
+                    ),
                 };
                 return Err(Error::new(Code::NothingMatches, message).with_remedy(format!(
                     "run `strongroom finding list --cluster {cluster}` for the open losses, or `strongroom \
@@ -97,10 +108,14 @@ impl RecordedLoss {
             }
         };
         let last_good = BackupId::new(cluster, loss.last_good_point);
-        if let BackupLocation::Fleet { selector: BackupSelector::Sequence(given), .. } = context.backup
+        if let BackupLocation::Fleet { selector: BackupSelector::Sequence(given), .. } =
+            context.backup
             && !finding.held_points.contains(&given.get())
         {
-            let message = format!("{} is not the last good backup of loss {id}", BackupId::new(cluster, *given));
+            let message = format!(
+                "{} is not the last good backup of loss {id}",
+                BackupId::new(cluster, *given)
+            );
             return Err(Error::usage(message).with_remedy(format!("restore it from {last_good}")));
         }
         if decrypt_scope(&finding, newest).is_some() {
@@ -109,7 +124,8 @@ impl RecordedLoss {
         // The newest backup may have other keys.
         for number in [loss.last_good_point, loss.end_point].into_iter().filter(|it| *it > 0) {
             let selector = BackupSelector::Sequence(Sequence::new(number));
-            let located = find_backup(context.session, cluster, selector, ReadPurpose::Read).await?;
+            let located =
+                find_backup(context.session, cluster, selector, ReadPurpose::Read).await?;
             let opened = located.open(context.key, context.session).await?;
             if decrypt_scope(&finding, &opened).is_some() {
                 return Ok(Self::of(finding, &opened));
@@ -139,7 +155,8 @@ impl RecordedLoss {
     pub(super) fn is_near(&self, item: &Item) -> bool {
         let place = (self.rules().place)(&item.key.path);
         (self.rules().comparison)(item).is_some()
-            && (self.scope.has(&place) || !place.area.is_empty() && self.scope.has_area(&place.area))
+            && (self.scope.has(&place)
+                || !place.area.is_empty() && self.scope.has_area(&place.area))
     }
 
     /// Returns the deletions and overwrites that belong to the loss.
@@ -148,15 +165,21 @@ impl RecordedLoss {
         let inside = lost.versions.iter().filter(|it| {
             it.item.key.source == self.finding.subject && self.has(backups[it.shown].info.sequence)
         });
-        let (mut changes, mut deletions): (Vec<_>, Vec<_>) = inside.partition(|it| it.successor.is_some());
+        let (mut changes, mut deletions): (Vec<_>, Vec<_>) =
+            inside.partition(|it| it.successor.is_some());
         deletions.retain(|it| has_deletion(&self.scope, it.item));
-        let is_overwrite = self.overwrites(changes.iter().filter_map(|it| Some((it.item, it.successor?))).collect());
+        let is_overwrite = self
+            .overwrites(changes.iter().filter_map(|it| Some((it.item, it.successor?))).collect());
         changes.retain(|it| it.successor.is_some_and(|new| is_overwrite(it.item, new)));
         if self.scope.has_only_blanks {
             let mut sides = lost.sides(&changes).await?.into_iter();
-            changes.retain(|it| match ((self.rules().comparison)(it.item), sides.next().flatten()) {
-                (Some(Comparison::Document(compare)), Some([old, new])) => compare(&old, &new) == Some(Damage::Blanked),
-                _ => true,
+            changes.retain(|it| {
+                match ((self.rules().comparison)(it.item), sides.next().flatten()) {
+                    (Some(Comparison::Document(compare)), Some([old, new])) => {
+                        compare(&old, &new) == Some(Damage::Blanked)
+                    }
+                    _ => true,
+                }
             });
         }
         Ok(deletions.into_iter().chain(changes).cloned().collect())
@@ -164,10 +187,7 @@ impl RecordedLoss {
 
     /// Returns the test for whether a change belongs to the loss, given all changes in its window. An
     /// edit of an object's spec does, unless it is known to come from another program.
-    fn overwrites(
-        &self,
-        changes: Vec<(&Item, &Item)>,
-    ) -> impl Fn(&Item, &Item) -> bool + use<'_> {
+    fn overwrites(&self, changes: Vec<(&Item, &Item)>) -> impl Fn(&Item, &Item) -> bool + use<'_> {
         let writers = |old: &Item, new: &Item| {
             ChangeAttribution::of_writes([&*old.field_managers, &*new.field_managers])
                 .field_managers
@@ -189,4 +209,3 @@ impl RecordedLoss {
         }
     }
 }
-

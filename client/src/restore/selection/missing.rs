@@ -158,7 +158,11 @@ pub(crate) async fn explain_remains(
     }
     let selected = context.options.choice.matching_indexes(opened).await.unwrap_or_default();
     let mut selected = selected.into_iter().map(|index| &opened.manifest().items[index]);
-    if selected.any(|it| !is_deleted(it) && !it.key.path.is_empty() && target_of(&context.request.targets, it).is_some()) {
+    if selected.any(|it| {
+        !is_deleted(it)
+            && !it.key.path.is_empty()
+            && target_of(&context.request.targets, it).is_some()
+    }) {
         return error;
     }
     error.with_choices(other_backups(context, opened, &|_| true).await.choices)

@@ -60,16 +60,20 @@ impl RestoreRequest {
     /// Returns whether the request selects particular items.
     pub(crate) fn has_selection(&self) -> bool {
         let query = &self.objects;
-        let lists = [&self.include, &query.kinds, &query.namespaces, &query.selector, &query.helm_releases];
+        let lists =
+            [&self.include, &query.kinds, &query.namespaces, &query.selector, &query.helm_releases];
         !query.names.is_empty() || lists.iter().any(|it| !it.is_empty())
     }
 
     /// Returns whether the request names the item at this path, and does not just match it.
     pub(crate) fn names(&self, path: &[u8]) -> bool {
-        let (exact, is_source) = (escaped(path), |it: &str| it.starts_with('/') && !it[1..].contains('/'));
+        let (exact, is_source) =
+            (escaped(path), |it: &str| it.starts_with('/') && !it[1..].contains('/'));
         let is_exact = |glob: &String| {
             let start = glob.trim_end_matches('/').strip_suffix(exact.trim_end_matches('/'));
-            start.is_some_and(|it| it.is_empty() || it == "/" || it.strip_suffix('/').is_some_and(is_source))
+            start.is_some_and(|it| {
+                it.is_empty() || it == "/" || it.strip_suffix('/').is_some_and(is_source)
+            })
         };
         !self.objects.names.is_empty() || self.include.iter().any(is_exact)
     }

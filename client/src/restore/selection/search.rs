@@ -36,10 +36,12 @@ pub(crate) async fn other_backups(
 ) -> OtherBackups {
     let (session, request) = (context.session, &context.request);
     let search = async || -> Result<OtherBackups> {
-        let backups = history::open(session, context.key, &opened.info().cluster_name, None).await?;
+        let backups =
+            history::open(session, context.key, &opened.info().cluster_name, None).await?;
         let reader = backups.reader(std::slice::from_ref(context.key), 1);
         let selection = history::selection(request, &reader, &backups.infos).await?;
-        let (timeline, unread) = history::read(session, &reader, &backups.infos, &selection).await?;
+        let (timeline, unread) =
+            history::read(session, &reader, &backups.infos, &selection).await?;
         let lost = LostItems::find(&reader, ItemHistories::new(&timeline), &selection).await?;
         let wanted = |item: &Item| wanted(item) && target_of(&request.targets, item).is_some();
         let is_open = |it: &&LostVersion<'_>| it.aftermath == Aftermath::Missing && wanted(it.item);
@@ -54,21 +56,31 @@ pub(crate) async fn other_backups(
         choices.truncate(OFFERED_MAX);
 
         let own = timeline.place_of(opened.info().sequence).unwrap_or(0);
-        let runs = lost.histories.runs.values().filter(|runs| choices.is_empty() && wanted(runs[0].item));
+        let runs =
+            lost.histories.runs.values().filter(|runs| choices.is_empty() && wanted(runs[0].item));
         let runs = runs.flat_map(|runs| lost.histories.live_runs(runs));
         let runs = runs.filter(|it| timeline.is_live(it) && lost.is_selected(it.item));
-        let places = runs.map(|it| (own.clamp(it.last, it.first), it.item)).filter(|it| it.0 != own);
+        let places =
+            runs.map(|it| (own.clamp(it.last, it.first), it.item)).filter(|it| it.0 != own);
         if let Some((place, item)) = places.min_by_key(|it| it.0.abs_diff(own)) {
             let what = format!("which has {}", path_of(item));
-            choices.push(context.backup_choice(ChoiceReason::Deletion, &timeline.backups[place].info, &what));
+            choices.push(context.backup_choice(
+                ChoiceReason::Deletion,
+                &timeline.backups[place].info,
+                &what,
+            ));
         }
-        let unread = unread.first().map(|it| format!("{} could not be read: {}", count(unread.len() as u64, "backup"), it.1));
+        let unread = unread.first().map(|it| {
+            format!("{} could not be read: {}", count(unread.len() as u64, "backup"), it.1)
+        });
         let periods = timeline.undecrypted_periods();
         let hidden = periods.iter().find(|period| {
             let mut statuses = timeline.backups[*period.places.start()].source_statuses.iter();
             statuses.any(|it| it.source == period.source && needs_decrypted(request, it))
         });
-        let hidden = hidden.map(|it| crate::backup::compare::undecrypted::UndecryptedBackups::of(&timeline, it).warning());
+        let hidden = hidden.map(|it| {
+            crate::backup::compare::undecrypted::UndecryptedBackups::of(&timeline, it).warning()
+        });
         Ok(OtherBackups { choices, unknown: unread.or(hidden) })
     };
     if context.backup.is_file() || context.versions.is_some() {
@@ -76,7 +88,10 @@ pub(crate) async fn other_backups(
     }
     Box::pin(search()).await.unwrap_or_else(|error| {
         session.observer().warn(&format!("could not search the other backups: {error:#}"));
-        OtherBackups { unknown: Some("they could not be searched".to_owned()), ..OtherBackups::default() }
+        OtherBackups {
+            unknown: Some("they could not be searched".to_owned()),
+            ..OtherBackups::default()
+        }
     })
 }
 
@@ -97,17 +112,26 @@ impl UnmatchedRestore<'_> {
     /// Extends the restore's error with where the item can be found.
     pub(crate) async fn explain(&self, error: Error) -> Error {
         let (backup, context) = (ages::metadata(self.opened), self.context);
-        let sources = assign_sources(self.opened.manifest(), context.options.choice.sources.as_ref(), &context.request.targets);
+        let sources = assign_sources(
+            self.opened.manifest(),
+            context.options.choice.sources.as_ref(),
+            &context.request.targets,
+        );
         let mut sources = Vec::from_iter(sources.into_iter().flatten());
         sources.retain(|_| !self.opened.is_safety_file() && !self.opened.info().is_server_file());
         let error = self.locate(error).await;
         // Only a reading that would have listed the items proves that they did not exist.
-        let is_deleted = error.choices().iter().any(|it| it.args.iter().any(|word| word == "--deleted"));
+        let is_deleted =
+            error.choices().iter().any(|it| it.args.iter().any(|word| word == "--deleted"));
         if let Some(source) = sources.iter().find(|it| !is_deleted && backup.may_lack_items(it)) {
-            let unknown = format!("it is unknown whether the selection existed, because source {source} was not read fully");
+            let unknown = format!(
+                "it is unknown whether the selection existed, because source {source} was not read fully"
+            );
             return error.with_code(Code::Partial).during(&plain(&unknown));
         }
-        let notes = sources.iter().filter_map(|it| ages::lag_note(&backup, it, context.session.time_zone()));
+        let notes = sources
+            .iter()
+            .filter_map(|it| ages::lag_note(&backup, it, context.session.time_zone()));
         notes.for_each(|note| context.session.observer().warn(&plain(&note)));
         error
     }
@@ -167,7 +191,7 @@ impl UnmatchedRestore<'_> {
                  to search several files, repeat --from",
             );
         }
-        
+
         let is_here = |item: &&Item| self.names.iter().any(|name| is_called(name, item));
         if let Some(item) = items.iter().find(is_here) {
             let (path, source) = (plain(&path_of(item)), plain(&item.key.source));
@@ -186,8 +210,9 @@ impl UnmatchedRestore<'_> {
                 ));
         }
         let message = error.cli_message();
-let unknown = found.unknown.map(|it| format!(", but {it}")).unwrap_or_default();
-        let message = format!("{message}; no other backup of {cluster} contains the selection{unknown}");
+        let unknown = found.unknown.map(|it| format!(", but {it}")).unwrap_or_default();
+        let message =
+            format!("{message}; no other backup of {cluster} contains the selection{unknown}");
         Error::new(error.code(), plain(&message)).with_remedy(plain(&format!(
             "check the names, the namespace and the target. To search by name, run \
              `strongroom history NAME --cluster {cluster}`"
@@ -199,9 +224,8 @@ let unknown = found.unknown.map(|it| format!(", but {it}")).unwrap_or_default();
     async fn before_undecrypted(&self) -> Option<String> {
         let (info, manifest) = (self.opened.info(), self.opened.manifest());
         let backup = ages::metadata(self.opened);
-let is_hidden = |it: &bundle::SourceStatus| {
-            needs_decrypted(&self.context.request, it)
-                && backup.is_undecrypted(&it.source)
+        let is_hidden = |it: &bundle::SourceStatus| {
+            needs_decrypted(&self.context.request, it) && backup.is_undecrypted(&it.source)
         };
         if self.context.backup.is_file() || !manifest.source_statuses.iter().any(is_hidden) {
             return None;
@@ -211,5 +235,4 @@ let is_hidden = |it: &bundle::SourceStatus| {
             repository.backup_infos(&info.cluster_name, Some(info.committed_ms)).await.ok()?;
         backups.iter().find(|it| it.sequence < info.sequence).map(|it| it.id().to_string())
     }
-
-    }
+}

@@ -4,7 +4,9 @@
 use std::collections::{BTreeSet, HashSet};
 
 use backup::OpenedBackup;
-use backup::restore::{Advice, FailureReason, Omission, Operation, PlanTotals, RestorePlan, TargetRestore};
+use backup::restore::{
+    Advice, FailureReason, Omission, Operation, PlanTotals, RestorePlan, TargetRestore,
+};
 use backup::text::escape::plain;
 use bundle::Item;
 use proto_types::{Code, count};
@@ -42,19 +44,22 @@ pub(crate) async fn error(
         info.id(),
         paths.first().map_or("", String::as_str),
     );
-    let (items, selected) = (&opened.manifest().items, context.options.choice.matching_indexes(opened).await);
+    let (items, selected) =
+        (&opened.manifest().items, context.options.choice.matching_indexes(opened).await);
     let mut selected = selected.unwrap_or_default();
     selected.retain(|index| sources::kind_of_object(&items[*index]).is_some());
     let terminating = terminating_items(opened, &selected).await.unwrap_or_default();
     if !is_everything && terminating.iter().any(|it| it.1.is_some()) {
         message += ". A terminating namespace or CRD may be complete only in an earlier backup";
     }
-    let patterns = terminating.iter().map(|it| it.1.clone().unwrap_or_else(|| pattern(&items[it.0], info)));
+    let patterns =
+        terminating.iter().map(|it| it.1.clone().unwrap_or_else(|| pattern(&items[it.0], info)));
     let patterns = BTreeSet::from_iter(patterns);
     let failure = FailureReason::WasTerminating.into();
     let rest = Omission { patterns: patterns.iter().cloned().collect(), ..Omission::default() };
     let failed = patterns.iter().map(|pattern| (pattern.as_str(), &failure));
-    let advice = Advice::of_items(Operation::Restore, failed, Some(rest).filter(|_| !is_everything));
+    let advice =
+        Advice::of_items(Operation::Restore, failed, Some(rest).filter(|_| !is_everything));
     let advice = advice.after(plan.precautions());
     let mut error = Error::new(code, plain(&message)).with_advice(advice);
     // The restore may have retained volumes.
@@ -64,9 +69,11 @@ pub(crate) async fn error(
     }
     // A namespace or a CRD has already lost the objects that this backup does not list.
     let keys = HashSet::<_>::from_iter(terminating.iter().map(|it| &items[it.0].key));
-    let doomed = HashSet::<_>::from_iter(items.iter().filter(|it| is_deleted(it)).map(|it| &it.key.path));
+    let doomed =
+        HashSet::<_>::from_iter(items.iter().filter(|it| is_deleted(it)).map(|it| &it.key.path));
     let is_wanted = |item: &Item| {
-        let containers = sources::kind_of_object(item).map(|kind| (kind.loss.containers)(&item.key.path));
+        let containers =
+            sources::kind_of_object(item).map(|kind| (kind.loss.containers)(&item.key.path));
         keys.contains(&item.key) || containers.iter().flatten().any(|path| doomed.contains(path))
     };
     error.with_choices(other_backups(context, opened, &is_wanted).await.choices)

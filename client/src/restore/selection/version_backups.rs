@@ -36,9 +36,9 @@ pub(crate) struct VersionBackups {
     /// The index of a server's target, a backup, and the options that select its items.
     servers: Vec<(usize, OpenedBackup, RestoreOptions)>,
     pub(crate) view: DeletionsView,
-pub(crate) ages: Vec<SourceAge>,
-pub(crate) carried: Vec<Item>,
-pub(crate) window: Option<DeletionWindow>,
+    pub(crate) ages: Vec<SourceAge>,
+    pub(crate) carried: Vec<Item>,
+    pub(crate) window: Option<DeletionWindow>,
 }
 
 /// Adds the lost items to `base`, which is the newest of their backups.
@@ -129,11 +129,11 @@ pub(crate) async fn combine(
     if combined.iter().all(HashSet::is_empty) {
         view.require_complete()?;
     }
-    
+
     // A mount or a group is restored before the items that were added to it later.
     servers.reverse();
     let combined = combined.into_iter().map(Arc::new).collect();
-Ok(VersionBackups { combined, servers, view, ages, carried, window })
+    Ok(VersionBackups { combined, servers, view, ages, carried, window })
 }
 
 /// Returns whether an object's source has been reading another cluster in the `later` backup.

@@ -156,7 +156,6 @@ pub(crate) fn one_of_each_kind<'a>(
     })
 }
 
-
 /// Returns the name of an item that is a Kubernetes object.
 pub fn object_name(item: &bundle::Item) -> Option<ObjectName> {
     ObjectName::parse(&item.key.path).filter(|_| item.kind == bundle::ItemKind::Object)

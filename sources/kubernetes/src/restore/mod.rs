@@ -174,8 +174,7 @@ impl RestoreTarget for KubernetesTarget {
             Ok(Box::new(objects) as Box<dyn TargetRestore>)
         })
     }
-
-    }
+}
 
 impl KubernetesTarget {
     /// Returns the backup's sources that were read from the cluster with this UID.
@@ -307,6 +306,7 @@ impl TargetRestore for KubernetesRestore<'_> {
         let action_of = |name: &ObjectName| self.plan.index_of(name).map(|at| objects[at].action);
         let grants = objects
             .iter()
+            .filter(|_| !self.plan.is_other_cluster)
             .filter(|it| rules::access::grants_access(&it.name, &it.bytes, action_of));
         grants.map(|it| it.path.clone().into_bytes()).collect()
     }

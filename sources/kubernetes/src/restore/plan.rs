@@ -136,6 +136,8 @@ pub struct KubePlan {
     pub(super) cluster: String,
     /// The UID of the target's `kube-system` namespace, if the user may read it.
     pub(super) cluster_uid: Option<String>,
+    /// Whether it is known to be another cluster than the one that was backed up.
+    pub(super) is_other_cluster: bool,
     pub(super) validation: KubeValidation,
     /// Whether a team requested the restore.
     pub(super) is_for_team: bool,
@@ -173,6 +175,7 @@ impl KubePlan {
             cluster: api.name().to_owned(),
             cluster_uid,
             validation: KubeValidation::default(),
+            is_other_cluster: false,
             is_for_team: false,
             pending_claims: HashSet::new(),
             volumes: VolumePlan::default(),

@@ -31,8 +31,15 @@ async fn history_skips_backups_pruned_while_it_reads() {
     });
     let named = sources::history::ItemNameMatcher::new("menu", None, &[]);
     let wanted: history::HistoryItemFilter = std::sync::Arc::new(move |item| named.matches(item));
-    let (timeline, mut unread) =
-        backup::timeline::read(&reader, &backups, (&wanted, None), &sources::history::RULES, &NoProgress).await.unwrap();
+    let (timeline, mut unread) = backup::timeline::read(
+        &reader,
+        &backups,
+        (&wanted, None),
+        &sources::history::RULES,
+        &NoProgress,
+    )
+    .await
+    .unwrap();
     let gaps: Vec<bool> = (0..4).map(|place| timeline.follows_gap(place)).collect();
     assert_eq!(gaps, [false, true, false, false]);
 

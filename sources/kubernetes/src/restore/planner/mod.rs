@@ -63,6 +63,7 @@ pub(super) async fn plan(
     let identity = cluster_identity::check(backup, options, &api, &chosen).await?;
     let kinds = ServedKinds::discover(&api).await?;
     let mut plan = KubePlan::new(api, kinds, identity.uid.clone());
+    plan.is_other_cluster = identity.is_other;
     (plan.is_for_team, plan.observer) = (options.is_for_team(), own.clone());
 
     // Determine the objects.

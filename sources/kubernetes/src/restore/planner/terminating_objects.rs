@@ -95,7 +95,8 @@ pub async fn terminating_items(
         .zip(ending)
         .map(|(((_, name), owners), ending)| DeletionCandidate { name, owners, ending })
         .collect();
-    let started: HashSet<&ObjectName> = candidates.iter().filter(|it| it.ending.is_some()).map(|it| it.name).collect();
+    let started: HashSet<&ObjectName> =
+        candidates.iter().filter(|it| it.ending.is_some()).map(|it| it.name).collect();
     let of_crd = |it: &DeletionCandidate<'_>| terminating::crd_kind(it.name, it.ending.as_ref()?);
     let kinds: HashSet<_> = candidates.iter().filter_map(of_crd).collect();
     let mut found = Vec::new();
@@ -108,7 +109,8 @@ pub async fn terminating_items(
         let ObjectName { kind, namespace, .. } = object.name;
         let is_doomed = object.name.namespace_name().is_some_and(|it| started.contains(&it));
         let pattern = namespace.as_ref().filter(|_| is_doomed).map(|name| format!("/*/*/{name}/*"));
-        found.push((*index, pattern.or_else(|| kinds.contains(kind).then(|| format!("{kind}/**")))));
+        found
+            .push((*index, pattern.or_else(|| kinds.contains(kind).then(|| format!("{kind}/**")))));
     }
     Ok(found)
 }
