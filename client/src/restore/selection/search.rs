@@ -146,7 +146,7 @@ impl UnmatchedRestore<'_> {
         }
         let found = other_backups(self.context, self.opened, &*self.wanted).await;
         if !found.choices.is_empty() {
-            return error.with_choices(found.choices);
+            return Error::new(error.code(), error.cli_message()).with_choices(found.choices);
         }
         if let Some(message) = self.context.request.objects.missing_release(self.opened) {
             return Error::new(error.code(), plain(&message));
