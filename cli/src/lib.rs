@@ -95,7 +95,9 @@ async fn dispatch(cli: Cli, context: &Context) -> Result<()> {
         Command::Find(arguments) => commands::find::run(&arguments, context).await,
         Command::History(arguments) => commands::backup::history::run(&arguments, context).await,
         Command::Changes(arguments) => commands::changes::run(&arguments, context).await,
-        Command::Restore(arguments) => commands::restore::run(*arguments, context).await,
+        Command::Restore(arguments) => {
+            commands::restore::run(*arguments, args::parse_restore, context).await
+        }
         Command::Open(arguments) => Box::pin(commands::open::run(&arguments, context)).await,
         Command::Undo(arguments) => commands::undo::run(arguments, context).await,
         Command::Source(verb) => commands::backup_sources::source::run(verb, context).await,

@@ -1,7 +1,9 @@
 //! Renders advice as commands, by changing the flags of the user's own command line.
 
 use backup::restore::{AdviceReader, ConflictPolicy, RequestChange};
+use backup::store::BackupInfo;
 use backup::text::escape::plain;
+use serde::Serialize;
 
 use crate::shell::quoted;
 
@@ -146,6 +148,60 @@ impl AdviceReader for CommandLine {
             (true, false) => format!("pass{}", plain(&line.arguments())),
             (false, _) => format!("run:\n    {}", plain(&line.to_string())),
         })
+    }
+}
+
+/// Why a restore offers a command.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum ChoiceReason {
+    /// The command reverses one deletion, or reads a backup that has the selection.
+    Deletion,
+    /// An item may have had another version at the requested time.
+    Gap,
+    /// The newest backup follows a loss or a teardown.
+    Loss,
+    /// The restore would give access back.
+    GrantsAccess,
+}
+
+/// One way to continue a restore.
+#[derive(Debug, Clone, Serialize)]
+#[non_exhaustive]
+pub struct Choice {
+    #[serde(skip)]
+    pub reason: ChoiceReason,
+    /// The backup that the command reads, or the newest of them.
+    pub point: String,
+    /// The object of the verb "restore".
+    pub description: String,
+    pub command: String,
+    /// The words of the command, without the program's name.
+    #[serde(skip)]
+    pub args: Vec<String>,
+}
+
+impl Choice {
+    pub(crate) fn new(
+        reason: ChoiceReason,
+        backup: &BackupInfo,
+        description: &str,
+        command: CommandLine,
+    ) -> Self {
+        let (point, description) = (backup.id().to_string(), plain(description));
+        Self {
+            reason,
+            point,
+            description,
+            command: plain(&command.to_string()),
+            args: command.into_words(),
+        }
+    }
+
+    /// Returns the advice, with the command on a line of its own.
+    pub fn instruction(&self) -> String {
+        format!("to restore {}, run:\n    {}", self.description, self.command)
     }
 }
 

@@ -13,8 +13,7 @@ use proto::{ApiError, cli_flags, detail, input_file};
 use proto_types::Code;
 use source_neuvector::FileError;
 
-use crate::command_line::{CommandLine, Program};
-use crate::restore::Choice;
+use crate::command_line::{Choice, CommandLine, Program};
 
 /// The result of a client operation.
 pub type Result<T> = std::result::Result<T, Error>;

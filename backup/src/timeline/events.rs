@@ -23,17 +23,18 @@ const TEARDOWN_ITEMS: usize = 5;
 
 /// Returns the name of an item that is a Kubernetes Namespace.
 pub fn namespace_name(item: &Item) -> Option<&str> {
-    let path = str::from_utf8(&item.key.path).ok().filter(|_| item.kind == ItemKind::Object)?;
+    let path =
+        str::from_utf8(&item.key.path).ok().filter(|_| matches!(item.kind, ItemKind::Object))?;
     path.strip_prefix(NAMESPACE_KIND)?.strip_prefix('/')
 }
 
 impl Timeline {
     /// Returns whether an item is this Namespace, or an object in it.
     pub fn is_in_namespace(&self, item: &Item, namespace: &Item) -> bool {
-        let kind = (self.rules.kind_of_object)(item);
+        let kind = (self.rules.of_object)(item);
         item.key.source == namespace.key.source
             && kind.is_some_and(|it| {
-                (it.loss.place)(&item.key.path).namespace() == namespace_name(namespace)
+                (it.place)(&item.key.path).namespace() == namespace_name(namespace)
             })
     }
 }
@@ -89,7 +90,9 @@ impl<'t> Event<'t> {
         let place = |it: &LostVersion<'_>| {
             let place = *it.places.as_ref()?.start();
             let is_stale = self.since.millis_since(timeline.time(place - 1)) > SPOILED_MILLIS;
-            Some(if it.precedes_spoiling && is_stale { it.shown + 1 } else { place })
+            // A release may have been uninstalled long before its record is deleted.
+            let is_record = helm_revision(&it.item.key.path).is_some();
+            Some(if it.precedes_spoiling && (is_stale || is_record) { it.shown + 1 } else { place })
         };
         self.versions.iter().filter(|it| it.shown < after).filter_map(place).max()
     }
@@ -97,7 +100,7 @@ impl<'t> Event<'t> {
     /// Returns whether a namespace, a CRD or several items are still missing after the event.
     pub fn is_teardown(&self, timeline: &Timeline) -> bool {
         let is_container = |item: &Item| {
-            let rules = (timeline.rules.kind_of_object)(item).and_then(|it| it.loss.objects);
+            let rules = (timeline.rules.of_object)(item).and_then(|it| it.objects);
             rules.and_then(|it| (it.role)(&item.key.path)) == Some(ObjectRole::Container)
         };
         let mut missing = self.versions.iter().filter(|it| it.aftermath == Aftermath::Missing);
@@ -252,8 +255,8 @@ impl<'t> ItemHistories<'t> {
         let keys: HashSet<&ItemKey> = event.versions.iter().map(|it| &it.item.key).collect();
         // Controllers rewrite most kinds of objects.
         let has_data = |item: &Item| {
-            let kind = (self.timeline.rules.kind_of_object)(item);
-            let comparison = kind.map(|it| (it.loss.comparison)(item));
+            let kind = (self.timeline.rules.of_object)(item);
+            let comparison = kind.map(|it| (it.comparison)(item));
             matches!(comparison, None | Some(Some(Comparison::Document(_))))
         };
         let later = versions.iter().filter(|it| self.timeline.time(it.shown) > event.until);

@@ -11,7 +11,7 @@ use proto_types::LogTime;
 use super::events::SPOILED_MILLIS;
 use super::{
     Aftermath, BeforeDeletion, Gap, ItemHistories, ItemRules, LostVersion, OtherVersion, Timeline,
-    namespace_name,
+    namespace_name, run_at,
 };
 use crate::diff::ItemPlaintext;
 use crate::history::item_comparison::have_same_keys;
@@ -91,7 +91,7 @@ impl Selection {
                 || (rules.is_deleted)(item)
                 || item.kind == ItemKind::Record
                 || item.key.path.is_empty()
-                || item.key.path == b"cluster.json"
+                || item.key.path == rules.identity
                 || namespace_name(item).is_some()
         })
     }
@@ -165,7 +165,7 @@ impl<'t> LostItems<'t> {
         let found =
             self.histories.before_deletion(&deletions, parts, &|item, part| self.is_in(item, part));
         let Some(mut found) = found else { return Ok(None) };
-        // `helm uninstall` first marks the release's record, which `--keep-history` then leaves behind.
+        // `helm uninstall` marks the release's record before it runs the hooks.
         let period = found.event.since.minus_millis(SPOILED_MILLIS)..=found.event.until;
         let changes = Vec::from_iter(self.versions.iter().filter(|it| {
             it.successor.is_some()
@@ -173,7 +173,15 @@ impl<'t> LostItems<'t> {
                 && period.contains(&self.histories.timeline.time(it.shown))
         }));
         for (change, sides) in changes.iter().zip(self.sides(&changes).await?) {
-            if self.is_spoiled(change.item, sides) {
+            let runs = &self.histories.runs[&change.item.key];
+            let is_current = found
+                .place
+                .and_then(|it| run_at(runs, it))
+                .is_some_and(|it| it.first == change.shown);
+            if is_current
+                && sides
+                    .is_some_and(|[_, new]| (self.histories.timeline.rules.is_uninstalling)(&new))
+            {
                 found.place = found.place.map(|it| it.max(change.shown + 1));
             }
         }
@@ -237,7 +245,7 @@ impl<'t> LostItems<'t> {
     }
 
     fn rules_of(&self, item: &Item) -> Option<ObjectRules> {
-        (self.histories.timeline.rules.kind_of_object)(item)?.loss.objects
+        (self.histories.timeline.rules.of_object)(item)?.objects
     }
 
     fn is_spoiled(&self, item: &Item, sides: Option<[ItemPlaintext; 2]>) -> bool {

@@ -127,7 +127,7 @@ impl<'t> ItemHistories<'t> {
 
     /// Returns whether any object was ever terminating.
     pub(super) fn has_terminating(&self) -> bool {
-        let is_object = |item| (self.timeline.rules.kind_of_object)(item).is_some();
+        let is_object = |item| (self.timeline.rules.of_object)(item).is_some();
         self.runs
             .values()
             .flatten()
@@ -136,8 +136,8 @@ impl<'t> ItemHistories<'t> {
 
     /// Returns whether an object comes and goes in normal operation, as a Job does.
     pub fn is_transient(&self, item: &Item) -> bool {
-        let kind = (self.timeline.rules.kind_of_object)(item);
-        kind.is_some_and(|it| (it.loss.comparison)(item).is_none())
+        let kind = (self.timeline.rules.of_object)(item);
+        kind.is_some_and(|it| (it.comparison)(item).is_none())
             && helm_revision(&item.key.path).is_none()
     }
 
@@ -155,14 +155,13 @@ impl<'t> ItemHistories<'t> {
 
     /// Returns the backups in which an object's namespace, CRD or owner was terminating.
     fn doomed(&self, item: &Item, depth: usize) -> Vec<RangeInclusive<usize>> {
-        let Some(kind) =
-            (self.timeline.rules.kind_of_object)(item).filter(|_| depth < OWNER_DEPTH_MAX)
+        let Some(kind) = (self.timeline.rules.of_object)(item).filter(|_| depth < OWNER_DEPTH_MAX)
         else {
             return Vec::new();
         };
         let owners = self.owners.get(&item.key).into_iter().flatten().cloned();
         let mut places = Vec::new();
-        for path in (kind.loss.containers)(&item.key.path).into_iter().chain(owners) {
+        for path in (kind.containers)(&item.key.path).into_iter().chain(owners) {
             let Some(runs) = self.runs.get(&ItemKey { source: item.key.source.clone(), path })
             else {
                 continue;
@@ -197,12 +196,12 @@ impl<'t> ItemHistories<'t> {
     /// Returns the oldest backup of a version in which its cluster and namespace are the same as in its
     /// newest. In the backups before, it may belong to another cluster or owner, or be hidden.
     fn first_in_same_setting(&self, run: &ItemVersionRun<'t>) -> usize {
-        let Some(kind) = (self.timeline.rules.kind_of_object)(run.item) else {
+        let Some(kind) = (self.timeline.rules.of_object)(run.item) else {
             let is_last_listed = |at: &usize| self.timeline.backups[at + 1].hides(run.item);
             return (run.last..run.first).find(is_last_listed).unwrap_or(run.first);
         };
-        let paths = (kind.loss.containers)(&run.item.key.path).into_iter();
-        let keys = paths.chain(kind.identity.map(Vec::from));
+        let paths = (kind.containers)(&run.item.key.path).into_iter();
+        let keys = paths.chain([self.timeline.rules.identity.to_vec()]);
         let keys = keys.map(|path| ItemKey { source: run.item.key.source.clone(), path });
         keys.filter_map(|key| run_at(self.runs.get(&key)?, run.last))
             .fold(run.first, |first, it| first.min(it.first))

@@ -23,13 +23,17 @@ pub use self::readings::{Basis, GAP_MILLIS_DEFAULT, Gap, OtherVersion, Reading, 
 use crate::history::item_comparison::have_same_keys;
 use crate::history::items::find;
 use crate::history::{BackupItems, HistoryItemFilter, ItemChangeKind, ItemPair, LayeredItems};
-use crate::source::SourceKind;
+use crate::source::loss::LossRules;
 use crate::store::BackupInfo;
 
 /// What the timeline needs to know about the kinds of sources, which a manifest does not name.
 pub struct ItemRules {
-    /// The kind of source that an API object comes from.
-    pub kind_of_object: fn(&Item) -> Option<&'static SourceKind>,
+    /// The rules for an item that is an API object.
+    pub of_object: fn(&Item) -> Option<&'static LossRules>,
+    /// The path of the item that identifies the cluster of such objects.
+    pub identity: &'static [u8],
+    /// Whether an object with this content shows that the removal of its Helm release has begun.
+    pub is_uninstalling: fn(&[u8]) -> bool,
     /// Whether a listed item is terminating or soft-deleted.
     pub is_deleted: fn(&Item) -> bool,
     /// Whether the agent could not decrypt the snapshot of this source, and so lists nothing inside it.
@@ -189,10 +193,9 @@ impl Timeline {
         let [.., newer, older] = &self.metadata[..] else { return Vec::new() };
         let mut found = Vec::new();
         for pairs in step.pairs.chunk_by(|a, b| a.item.key.source == b.item.key.source) {
-            let kind = pairs.iter().find_map(|it| (self.rules.kind_of_object)(&it.item));
+            let kind = pairs.iter().find_map(|it| (self.rules.of_object)(&it.item));
             let [new, old] = [newer, older].map(|it| it.get(&pairs[0].item.key.source));
-            if let (Some(rules), Some(new), Some(old)) =
-                (kind.and_then(|it| it.loss.objects), new, old)
+            if let (Some(rules), Some(new), Some(old)) = (kind.and_then(|it| it.objects), new, old)
                 && (rules.selection)(new) != (rules.selection)(old)
             {
                 let selects = (rules.selects)(new);

@@ -45,7 +45,7 @@ impl Reason {
             Self::Unlisted => "the agent could read only a part of it",
             Self::NotSelected => "the agent did not back it up",
             Self::AgentDown => "the agent was not running",
-            Self::NotWatched => "it was not watched for changes",
+            Self::NotWatched => "no watch is known to cover that time",
         }
     }
 }
@@ -78,13 +78,15 @@ pub struct Gap {
     /// The indexes of the backups with the two readings.
     pub before: usize,
     pub after: usize,
+    /// Whether `from` assumes that an agent of an older release kept watching, which it did not record.
+    pub is_assumed: bool,
 }
 
 impl Gap {
     /// Returns the basis for restoring the state at `time` from the earlier reading.
     pub fn basis(&self, time: LogTime, has_other_version: bool, allowed_millis: u64) -> Basis {
         match time.millis_since(self.from) {
-            0 => Basis::Exact,
+            0 if !self.is_assumed => Basis::Exact,
             _ if !has_other_version => Basis::NoOtherVersion,
             age if age <= allowed_millis => Basis::Near,
             _ => Basis::Gap,
@@ -111,7 +113,7 @@ impl BackupMetadata {
         // Older releases record no readings. They watched Kubernetes, and read a sole source in every backup.
         let derived = source_statuses.iter().map(|status| {
             let is_watched =
-                items.of_source(&status.source).take(2).any(|it| it.kind == ItemKind::Object);
+                items.of_source(&status.source).take(2).any(|it| (rules.of_object)(it).is_some());
             let is_read = is_watched || source_statuses.len() == 1;
             let (is_read, unread) = match (&status.state, metadata.get(&status.source)) {
                 (Completeness::Complete, _) => (is_read, Vec::new()),
@@ -203,20 +205,27 @@ impl Timeline {
         let known = old.read_ms(source).unwrap_or(old.info.taken_ms);
         let steps = &self.steps[self.steps.partition_point(|it| it.newer < later)..];
         let mut pairs = steps.iter().take_while(|it| it.newer < place).flat_map(|it| &it.pairs);
-        // The agent's clock may have been set back.
-        let is_later = |time| time > known || old.read_ms(source).is_some_and(|old| old != time);
         new.was_read(source)
-            && (new.read_ms(source).is_some_and(is_later)
+            && (new.read_ms(source).is_some_and(|time| time > known)
                 || pairs.any(|it| it.item.key.source == source))
     }
 
-    /// Returns the gap until the next reading of a source that shows the state of all `items`, or else until
-    /// its newest reading. Returns `None` if the source was never read again.
-    pub fn gap_after(&self, place: usize, source: &str, items: &[&Item]) -> Option<Gap> {
+    /// Returns the gap until the first reading of a source from `time` on that shows the state of all `items`,
+    /// or else until its next reading. Returns `None` if the source was never read again.
+    pub fn gap_after(
+        &self,
+        place: usize,
+        source: &str,
+        items: &[&Item],
+        time: LogTime,
+    ) -> Option<Gap> {
         let unknown = |at: usize| items.iter().find_map(|item| self.backups[at].unknown(item));
         let mut readings = (0..place).rev().filter(|at| self.is_read_again(source, place, *at));
         let first = readings.next()?;
-        let is_enough = |at: &usize| unknown(*at).is_none_or(|it| it == Reason::Undecrypted);
+        let is_enough = |at: &usize| {
+            unknown(*at).is_none_or(|it| it == Reason::Undecrypted)
+                && self.backups[*at].reading(source).time >= time
+        };
         let after = [first].into_iter().chain(readings).find(is_enough).unwrap_or(first);
         let (old, new) = (&self.backups[place], &self.backups[after]);
 
@@ -235,18 +244,21 @@ impl Timeline {
         } else {
             Some(Reason::Pruned)
         };
-        // An unchanged backup has the times of an earlier one.
-        let has_own_times = !new.info.is_unchanged() || new.is_derived;
+        // Only the next reading vouches for this one, and an unchanged backup has the times of an earlier one.
+        let next = &self.backups[first];
+        let has_own_times = !next.info.is_unchanged() || next.is_derived;
         let watch =
-            new.record(source).filter(|it| it.is_watched && has_own_times && reason.is_none());
+            next.record(source).filter(|it| it.is_watched && has_own_times && reason.is_none());
         let (read, until) = (old.reading(source).time, new.reading(source).time);
-        let from = watch.map_or(read, |it| new.log_time(it.same_until_ms).max(read));
+        let from = watch.map_or(read, |it| next.log_time(it.same_until_ms).max(read));
+        let until = until.max(from);
         Some(Gap {
             reason: reason.unwrap_or(Reason::NotWatched),
             from,
             until,
             before: place,
             after,
+            is_assumed: next.is_derived && watch.is_some(),
         })
     }
 

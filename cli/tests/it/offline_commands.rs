@@ -34,7 +34,7 @@ fn restore_rejects_missing_or_conflicting_selectors() {
         (&["a", "--deleted", "--since", "1h", "--partial"], "--partial"),
         (&["a", "--from", "ftp://none"], "s3://BUCKET/PREFIX"),
         (&["a", "--fingerprint", "abc"], "--fingerprint"),
-        (&["--backup", "7"], "--cluster NAME"),
+        (&["--backup", "7"], "cluster name"),
         (&["--backup", "a"], "CLUSTER@NUMBER"),
         (&["--cluster", "a", "--backup", "b@1"], "b@1"),
         (&["--cluster", "a", "--include", "*[z-"], "--include: "),

@@ -63,7 +63,7 @@ fn usage_errors_exit_2_with_a_one_line_message() {
         (&["backup", "now"], "--socket"),
         (&["cluster", "register", "UPPER", "--signing-key", "x"], "\"UPPER\""),
         (&["cluster", "register", "a", "--signing-key", "x", "--label", "k"], "KEY=VALUE"),
-        (&["restore", "--to", "x", "--kek", "k"], "no backup"),
+        (&["restore", "a", "--kek", "k"], "no restore target"),
         (&["backup", "verify"], "no backup"),
         (&["backup", "show"], "no backup"),
         (&["finding", "clear"], "--kind"),

@@ -10,11 +10,13 @@
 
 mod api_server;
 pub(crate) mod compare;
+pub(crate) mod deletions;
 mod export;
 pub mod formats;
 mod hold;
 mod info;
 pub(crate) mod items;
+pub(crate) mod readings;
 
 pub(crate) mod list;
 mod now;

@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::items::filter::ObjectSelection;
 use super::{BackupKey, BackupLocation, BackupView, ItemFilter, TrustView, require_intact};
-use crate::restore::SourceAge;
+use crate::backup::readings::SourceAge;
 use crate::selector::Selector;
 use crate::{Client, Error, Result, Session};
 

@@ -1,74 +1,21 @@
 //! The commands that a restore offers when the user has to choose, or when it finds nothing.
 
+use backup::restore::RestoreWrites;
 use backup::store::BackupInfo;
 use backup::text::escape::plain;
 use backup::timeline::{Event, Timeline};
 use proto_types::Code;
-use serde::Serialize;
 
-use super::when::{describe_event, item_flags};
 use super::{DeletionWindow, RestoreContext, When};
+use crate::backup::deletions::{describe_event, item_flags};
 use crate::backup::items::targets::target_args;
-use crate::command_line::CommandLine;
+use crate::command_line::{Choice, ChoiceReason, CommandLine};
 use crate::{Error, datetime, shell};
-
-/// Why a restore offers a command.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
-pub enum ChoiceReason {
-    /// The command reverses one deletion, or reads a backup that has the selection.
-    Deletion,
-    /// An item may have had another version at the requested time.
-    Gap,
-    /// The newest backup follows a loss or a teardown.
-    Loss,
-    /// The restore would give access back.
-    GrantsAccess,
-}
-
-/// One way to continue a restore.
-#[derive(Debug, Clone, Serialize)]
-#[non_exhaustive]
-pub struct Choice {
-    #[serde(skip)]
-    pub reason: ChoiceReason,
-    /// The backup that the command reads, or the newest of them.
-    pub point: String,
-    /// The object of the verb "restore".
-    pub description: String,
-    pub command: String,
-    /// The words of the command, without the program's name.
-    #[serde(skip)]
-    pub args: Vec<String>,
-}
-
-impl Choice {
-    pub(super) fn new(
-        reason: ChoiceReason,
-        backup: &BackupInfo,
-        description: &str,
-        command: CommandLine,
-    ) -> Self {
-        let (point, description) = (backup.id().to_string(), plain(description));
-        Self {
-            reason,
-            point,
-            description,
-            command: plain(&command.to_string()),
-            args: command.into_words(),
-        }
-    }
-
-    /// Returns the advice, with the command on a line of its own.
-    pub fn instruction(&self) -> String {
-        format!("to restore {}, run:\n    {}", self.description, self.command)
-    }
-}
 
 /// Returns the error of a restore that has written nothing, because the user has to choose.
 pub(super) fn needed(problem: &str, choices: Vec<Choice>) -> Error {
-    Error::new(Code::ChoiceNeeded, format!("nothing was restored: {}", plain(problem)))
+    Error::new(Code::ChoiceNeeded, plain(problem))
+        .with_writes(RestoreWrites::default())
         .with_choices(choices)
 }
 
@@ -118,14 +65,22 @@ impl RestoreContext<'_> {
     }
 
     /// Offers to reverse each event, within the user's selection. Events whose items have no usable version
-    /// are left out.
-    pub(super) fn event_choices(&self, timeline: &Timeline, events: &[Event<'_>]) -> Vec<Choice> {
+    /// are left out. With `names_items`, the command names a single item, which is consent to restore it.
+    pub(super) fn event_choices(
+        &self,
+        timeline: &Timeline,
+        events: &[Event<'_>],
+        names_items: bool,
+    ) -> Vec<Choice> {
         let choice = |event: &Event<'_>| {
             let before = &timeline.backups[event.before(timeline)?].info;
             let (item, request) = (event.versions[0].item, &self.request);
             let mut args = DeletionWindow::of(event).to_args(&before.cluster_name);
-            let flags =
-                if request.has_selection() { Vec::new() } else { item_flags(timeline, event) };
+            let flags = if request.has_selection() || !names_items && event.namespace.is_none() {
+                Vec::new()
+            } else {
+                item_flags(timeline, event)
+            };
             // The window may also have the deletion of a namespace, which is an event of its own.
             let others =
                 events.iter().filter(|it| it.since <= event.until && event.since <= it.until);

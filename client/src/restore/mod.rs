@@ -8,7 +8,7 @@
 
 mod advice;
 pub mod agent_reinstall;
-pub(crate) mod ages;
+mod ages;
 mod audit;
 mod choice;
 mod cluster_keys;
@@ -23,7 +23,6 @@ mod safety_backup;
 mod selection;
 mod stops;
 mod undo;
-pub(crate) mod when;
 
 use std::sync::Arc;
 
@@ -45,9 +44,7 @@ pub use source_kubernetes::{KubeContext, list_contexts};
 use self::advice::caveats::PlanCaveats;
 pub use self::advice::last_complete::CompleteBackup;
 use self::agent_reinstall::RepeatedArgs;
-pub use self::ages::{GapView, SourceAge};
 pub(crate) use self::audit::RestoreAudit;
-pub use self::choice::{Choice, ChoiceReason};
 pub use self::manifest_target::ManifestTarget;
 pub use self::report::{
     DifferenceView, DirectoryPlanView, DirectoryReportView, DirectoryView, ExtraView, ItemView,
@@ -57,12 +54,14 @@ pub use self::report::{
 use self::reviewed::SummaryRecorder;
 pub use self::reviewed::{RestoreSummary, TargetSummary, preview, restore_as_previewed, summarize};
 pub use self::selection::before_deletion::{BackupBeforeDeletion, before_deletion};
-pub use self::when::{DeletionWindow, When};
+pub use crate::backup::deletions::DeletionWindow;
+pub use crate::backup::readings::{GapView, SourceAge};
+pub use crate::command_line::{Choice, ChoiceReason};
 
 pub use self::selection::deletion_caveats::{DeletionCaveat, DeletionCaveatView, DeletionsView};
 
 pub use self::selection::objects::ObjectQuery;
-pub use self::selection::request::RestoreRequest;
+pub use self::selection::request::{RestoreRequest, When};
 use self::selection::version_backups::VersionBackups;
 use self::stops::ClusterFacts;
 pub use self::stops::HeldBackup;

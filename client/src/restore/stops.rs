@@ -19,10 +19,10 @@ use serde::Serialize;
 
 use super::selection::history;
 use super::selection::loss::RecordedLoss;
-use super::when::{describe_event, titles};
 use super::{Choice, ChoiceReason, DeletionWindow, RestoreContext, When};
 use crate::Result;
 use crate::backup::BackupLocation;
+use crate::backup::deletions::{describe_event, titles};
 use crate::backup::items::targets::{has_server, item_title, target_of};
 use crate::name_list::first_names;
 
@@ -258,7 +258,11 @@ async fn find_damages(
         items.dedup_by_key(|it| &it.key);
         let number = count(items.len() as u64, "selected item");
         let choices = match versions.iter().any(|it| it.successor.is_some()) && loss.id() > 0 {
-            false => context.event_choices(&timeline, &lost.histories.events(&versions)),
+            false => {
+                let mut events = lost.histories.events(&versions);
+                events.sort_by_key(|it| std::cmp::Reverse(it.versions.len()));
+                context.event_choices(&timeline, &events, false)
+            }
             true => {
                 let command = context.window_command(vec![
                     info.cluster_name.clone(),
@@ -300,13 +304,12 @@ async fn find_damages(
         let described = Vec::from_iter(
             events.iter().map(|it| describe_event(&timeline, it, session.time_zone())),
         );
-        let problem =
-            format!("the newest backup follows the deletion of {}", first_names(&described));
+        let problem = format!("the newest backup lacks {}", first_names(&described));
         damages.push(damage(
             problem,
             None,
             place,
-            context.event_choices(&timeline, &events[..events.len().min(LOSSES_MAX)]),
+            context.event_choices(&timeline, &events[..events.len().min(LOSSES_MAX)], false),
         ));
     }
     Ok(damages)

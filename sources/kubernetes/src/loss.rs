@@ -55,7 +55,11 @@ pub(crate) const RULES: LossRules = LossRules {
 
 /// The rules for a timeline of Kubernetes objects.
 pub const TIMELINE_RULES: ItemRules = ItemRules {
-    kind_of_object: |item| (item.kind == ItemKind::Object).then_some(&crate::KIND),
+    of_object: |item| (item.kind == ItemKind::Object).then_some(&RULES),
+    identity: crate::CLUSTER_ITEM,
+    is_uninstalling: |content| {
+        helm_record::uninstallation(content) == Some(helm_record::Uninstallation::Begun)
+    },
     is_deleted: RULES.is_terminating,
     is_undecrypted: |_, _| false,
     context_items: |_, _| Vec::new(),

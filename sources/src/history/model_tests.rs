@@ -307,8 +307,12 @@ fn check(history: &History, all: &ItemHistories<'_>, place: usize, source: usize
         (0..place).rfind(|at| truth_of(*at).was_read(source) && truth_of(*at).read[source] > real);
     let is_hidden = |at: usize| source == VAULT && truth_of(at).is_undecrypted();
     let has_choice = next.is_some_and(differs) && !is_hidden(place);
-    let Some(gap) = timeline.gap_after(place, name, &Vec::from_iter(backup.items.of_source(name)))
-    else {
+    let Some(gap) = timeline.gap_after(
+        place,
+        name,
+        &Vec::from_iter(backup.items.of_source(name)),
+        LogTime::default(),
+    ) else {
         assert!(!has_choice, "the next reading of {name} after {place} is missed");
         return vec![format!("{:?}", Basis::LastKnown)];
     };

@@ -34,10 +34,10 @@ async fn history_finds_deleted_file() {
     let unchanged = agent.backup().await;
     let backup = |number: u64| format!("{}@{number}", agent.cluster);
 
-    // The newest backup lacks the file, so the error names the last one that has it.
+    // The newest backup lacks the file, so the error offers to reverse its deletion.
     let out = fleet.scratch("out").join("restored");
     let lost = agent.restore(&["--include", "menu*"], &out).await;
-    let parts = ["menu[1].txt", &backup(stew), "--at before-deletion"];
+    let parts = ["menu[1].txt", "--deleted --since"];
     lost.assert_refused("what is gone", Code::NothingMatches, &parts);
     let never = agent.restore(&["--include", "desserts"], &out).await;
     never.assert_refused(

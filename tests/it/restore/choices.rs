@@ -18,7 +18,7 @@ use crate::retention::pruning::{agent_of, start_fleet_keeping_last_two, until_le
 /// Asserts that a restore stopped for this reason, and returns its choices.
 #[track_caller]
 pub(crate) fn choices(output: &CliOutput, reason: &str) -> Vec<Value> {
-    output.assert_refused(reason, Code::ChoiceNeeded, &["nothing was restored"]);
+    output.assert_refused(reason, Code::ChoiceNeeded, &["to restore"]);
     let error = |line: &str| serde_json::from_str::<Value>(line).ok()?.get("error").cloned();
     let error = output.stderr.lines().rev().find_map(error).unwrap();
     assert_eq!((output.exit, &error["reasons"]), (2, &json!([reason])), "{error}");
@@ -103,7 +103,7 @@ async fn time_in_a_gap_with_another_version_needs_a_choice() {
     write("menu", "noodles");
     agent.start().await;
     agent.backup().await;
-    assert_gap(&agent, &to, &at, "agent-down", [(2, "salad"), (3, "noodles")]).await;
+    assert_gap(&agent, &to, &at, "not-watched", [(2, "salad"), (3, "noodles")]).await;
 
     for menu in ["dumplings", "pie"] {
         write("menu", menu);
@@ -146,7 +146,7 @@ async fn unread_source_keeps_its_time_and_is_partial() {
     // Only a source that was read proves that a name did not exist.
     for (source, code) in [("data", Code::Partial), ("conf", Code::NothingMatches)] {
         let missing = agent.restore(&["--source", source, "--include", "desserts"], &to).await;
-        missing.assert_refused(source, code, &[&format!("{source} last read")]);
+        missing.assert_refused(source, code, &["nothing in the backup matches"]);
     }
 }
 

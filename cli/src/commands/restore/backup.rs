@@ -29,11 +29,12 @@ pub(super) async fn selection(
     if let Some(path) = arguments.export_file() {
         return Ok(BackupLocation::File { path: path.to_owned(), partial: arguments.partial });
     }
+    let missing = || no_backup_selected(arguments.from.is_some());
     let cluster = async || match &arguments.cluster {
         Some(cluster) => Ok(cluster.clone()),
-        None => match &context.session.repository()?.clusters().await?[..] {
+        None => match &context.session.repository().map_err(|_| missing())?.clusters().await?[..] {
             [only] => Ok(only.name.clone()),
-            _ => Err(no_backup_selected(arguments.from.is_some())),
+            _ => Err(missing()),
         },
     };
     let Some(backup) = &arguments.backup else {
@@ -72,16 +73,21 @@ pub(super) fn when(arguments: &RestoreArgs, context: &Context) -> Result<When> {
         let before_deletion = arguments.is_before_deletion().then_some(When::BeforeDeletion);
         return Ok(arguments.loss.map(When::Loss).or(before_deletion).unwrap_or_default());
     }
-    let since = arguments
-        .since
-        .as_ref()
-        .map(|it| context.parse_time("--since", it, TimeArgumentUsage::Since));
-    let since = since.transpose()?;
-    let until = arguments
-        .until
-        .as_ref()
-        .map(|it| context.parse_time("--until", it, TimeArgumentUsage::Until(since.as_ref())));
-    let (since, until) = (since.as_ref().map(|it| it.time), until.transpose()?.map(|it| it.time));
+    // An offered command has times of the coordinators' clock, which may be ahead of this machine's.
+    let exact = |text: &Option<String>| {
+        let time: jiff::Timestamp = text.as_ref()?.parse().ok()?;
+        Some(LogTime::from_millis(time.as_millisecond().try_into().ok()?))
+    };
+    let (mut since, mut until) = (exact(&arguments.since), exact(&arguments.until));
+    let start = arguments.since.as_ref().filter(|_| since.is_none());
+    let start =
+        start.map(|it| context.parse_time("--since", it, TimeArgumentUsage::Since)).transpose()?;
+    since = since.or(start.as_ref().map(|it| it.time));
+    if let Some(text) = arguments.until.as_ref().filter(|_| until.is_none()) {
+        until = Some(
+            context.parse_time("--until", text, TimeArgumentUsage::Until(start.as_ref()))?.time,
+        );
+    }
     if until.is_some() && until < since {
         return Err(Error::usage("--until is before --since"));
     }
@@ -96,9 +102,9 @@ pub(super) fn choose(error: Error, context: &Context) -> Result<Vec<String>> {
     if choices.is_empty() || !can_ask || error.writes().is_some_and(|it| !it.is_empty()) {
         return Err(error);
     }
-    let problem = error.cli_message().trim_start_matches("nothing was restored: ");
+
     let options = Vec::from_iter(choices.iter().map(|it| it.description.clone()));
-    let question = format!("{}.\nWhat do you want to restore?", plain(problem));
+    let question = format!("{}.\nWhat do you want to restore?", plain(error.cli_message()));
     let Ok(index) = prompt::choose(&question, &options) else { return Err(error) };
     screen.note(&choices[index].command);
     Ok(choices[index].args.clone())

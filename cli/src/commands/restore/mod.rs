@@ -84,7 +84,7 @@ pub struct RestoreArgs {
     #[arg(id = "point", long = "backup", value_name = "ID", help_heading = BACKUP)]
     pub backup: Option<String>,
     /// With --at, accept data that is this much older, even if an item differs in the next backup [default: 15m]
-    #[arg(long, value_name = "DURATION", value_parser = datetime::parse_duration_ms, requires = "at", help_heading = BACKUP)]
+    #[arg(long, value_name = "DURATION", value_parser = datetime::parse_duration_ms, requires = "at", conflicts_with_all = ["point", "deleted", "loss", "since", "until", "all_groups"], help_heading = BACKUP)]
     allow_gap: Option<u64>,
     /// Restore deleted items, each in its last version. Without --since, choose one of the recent deletions
     #[arg(long, conflicts_with_all = NOT_WITH_DELETED, help_heading = BACKUP)]
@@ -212,7 +212,12 @@ impl From<OnConflict> for ConflictPolicy {
     }
 }
 
-pub(crate) async fn run(mut arguments: RestoreArgs, context: &Context) -> Result<()> {
+/// Runs a restore. `parse` parses the words of a command that the user chooses instead.
+pub(crate) async fn run(
+    mut arguments: RestoreArgs,
+    parse: fn(Vec<String>) -> Result<RestoreArgs>,
+    context: &Context,
+) -> Result<()> {
     let mut names = operands::apply(&mut arguments)?;
     let context = &context.reading(arguments.from.as_deref().and_then(bucket_url)).await?;
     // Detect local errors before contacting the coordinators.
@@ -252,7 +257,7 @@ pub(crate) async fn run(mut arguments: RestoreArgs, context: &Context) -> Result
             Ok(_) => return Ok(()),
         };
         // A choice in a terminal runs the command that a script would have been offered.
-        arguments = crate::args::parse_restore(backup::choose(error, context)?)?;
+        arguments = parse(backup::choose(error, context)?)?;
         names = operands::apply(&mut arguments)?;
     }
 }
@@ -501,7 +506,7 @@ mod tests {
     /// The flags that the restore form of the UI does not set, grouped by the reason.
     const NOT_IN_THE_UI: [&str; 5] = [
         // The UI passes a backup ID and its own kubeconfig, and always previews.
-        "cluster at backup kubeconfig dry-run diff",
+        "cluster at allow-gap backup kubeconfig dry-run diff",
         // It reads backups only from the coordinators.
         "from bucket-at fingerprint partial",
         // The browser must not name a key or a program,

@@ -158,8 +158,10 @@ impl ItemRestoreView {
     ) -> Self {
         let cluster = backup.cluster_name.clone();
         let (before, args) = deletion.and_then(|it| it.restore.clone()).unzip();
-        let search =
-            || [crate::restore::DeletionWindow::default().to_args(&cluster), selection].concat();
+        let search = || {
+            [crate::backup::deletions::DeletionWindow::default().to_args(&cluster), selection]
+                .concat()
+        };
         Self {
             last_point: before.map(|it| BackupId::new(&cluster, it).to_string()),
             restore_args: args.unwrap_or_else(search),
@@ -468,7 +470,7 @@ fn notes(
     notes.extend(backups[newest].source_statuses.iter().filter_map(|status| {
         let (Completeness::Failed(reason) | Completeness::Incomplete(reason)) = &status.state
         else {
-            return crate::restore::ages::lag_note(&backups[newest], &status.source, zone);
+            return crate::backup::readings::lag_note(&backups[newest], &status.source, zone);
         };
         let reason = stored_text::reason(reason);
         Some(format!(

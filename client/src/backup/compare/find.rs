@@ -26,10 +26,10 @@ use super::versions::{
 };
 use crate::backup::items::filter::path_of;
 use crate::backup::items::targets::{self, defined_namespace, object_name};
+use crate::backup::readings;
 use crate::backup::store::reader::ClusterBackups;
 use crate::backup::{BackupKey, ErrorView, ItemFilter, ItemId, NameFilter, Repository, UnreadView};
 use crate::name_list::first_names;
-use crate::restore::ages;
 use crate::selector::Selector;
 use crate::shell::restore_command;
 use crate::{Client, Error, Result, datetime};
@@ -393,7 +393,7 @@ impl FindQuery<'_> {
         let notes = source_statuses.filter_map(|status| {
             let (Completeness::Failed(reason) | Completeness::Incomplete(reason)) = &status.state
             else {
-                return ages::lag_note(
+                return readings::lag_note(
                     newest,
                     &status.source,
                     self.repository.session().time_zone(),

@@ -136,7 +136,14 @@ pub async fn history(
     let warnings = undecrypted::warnings(timeline, |period| {
         found.is_empty() || found.keys().any(|key| key.source == period.source)
     });
-    warnings.iter().for_each(|warning| session.observer().warn(warning));
+    let newest = timeline.backups.first().filter(|_| searched.files.is_empty());
+    let lags = newest.into_iter().flat_map(|newest| {
+        let sources = newest.source_statuses.iter().map(|it| &it.source);
+        let sources =
+            sources.filter(|it| found.is_empty() || found.keys().any(|key| key.source == **it));
+        sources.filter_map(|it| crate::backup::readings::lag_note(newest, it, session.time_zone()))
+    });
+    warnings.into_iter().chain(lags).for_each(|warning| session.observer().warn(&plain(&warning)));
     if found.is_empty() {
         let read = count(timeline.backups.len() as u64, "backup");
         let unread = match searched.unread.len() {

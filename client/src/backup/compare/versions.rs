@@ -15,8 +15,8 @@ use source_kubernetes::is_marked_terminating;
 use source_vault::{RestorableVersion, newest_version, version_to_restore};
 
 use super::undecrypted::UndecryptedBackups;
+use crate::backup::deletions::{event_args, item_flags};
 use crate::backup::items::targets::target_args;
-use crate::restore::when::{event_args, item_flags};
 
 /// Returns the filter for a timeline of the `wanted` items. A deletion begins when a namespace or CRD terminates.
 pub(super) fn tracked(wanted: &HistoryItemFilter) -> HistoryItemFilter {

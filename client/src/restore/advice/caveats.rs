@@ -1,6 +1,7 @@
 //! Collects the caveats about a restore that concern the backup and the selection, not one target.
 
 use backup::OpenedBackup;
+use backup::patterns::Patterns;
 use backup::restore::{DanglingLink, RestorePlan};
 use bundle::Item;
 
@@ -35,8 +36,12 @@ impl PlanCaveats {
         plan: &RestorePlan<'_>,
     ) -> Result<Self> {
         let observer = context.session.observer();
-        let unmet =
-            missing::warn_unmatched(opened, &context.options.choice, plan, observer).await?;
+        let mut choice = context.options.choice.clone();
+        if context.versions.is_some() {
+            // The excluded items may be in none of the backups that are restored.
+            choice.exclude = Patterns::default();
+        }
+        let unmet = missing::warn_unmatched(opened, &choice, plan, observer).await?;
         let dangling = missing::warn_dangling(plan, observer);
         let complete = match context.backup.is_file() || context.versions.is_some() {
             true => None,

@@ -8,10 +8,10 @@ use backup::text::escape::plain;
 use bundle::Item;
 use proto_types::{BackupId, Code, count};
 
+use crate::backup::deletions::titles;
 use crate::backup::status_word;
 use crate::restore::RestoreContext;
 use crate::restore::selection::terminating;
-use crate::restore::when::titles;
 use crate::{Error, Result};
 
 /// Fails unless the restore or the preview succeeded. `advice` names a complete backup.

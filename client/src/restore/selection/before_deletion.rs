@@ -8,10 +8,10 @@ use proto_types::{Code, Sequence, count};
 use super::history::{self, needs_decrypted};
 use super::missing::check_source;
 use crate::backup::compare::undecrypted::UndecryptedBackups;
+use crate::backup::deletions::describe_event;
 use crate::backup::{BackupKey, BackupLocation};
 use crate::datetime::{self, BEFORE_DELETION};
 use crate::restore::RestoreRequest;
-use crate::restore::when::describe_event;
 use crate::{Error, Result, Session};
 
 /// The result of [`before_deletion`].
@@ -120,7 +120,7 @@ pub async fn before_deletion(
             (
                 place,
                 format!(
-                    "it precedes the deletion of {}",
+                    "it is the last one before this event: {}",
                     describe_event(&timeline, &found.event, zone)
                 ),
             )
@@ -135,6 +135,30 @@ pub async fn before_deletion(
             (0, "it is the newest backup, and no deletion of a namespace or of half of the selection remains to be undone".to_owned())
         }
     };
+    let runs = || {
+        lost.histories
+            .runs
+            .values()
+            .flatten()
+            .filter(|it| timeline.is_live(it) && lost.is_selected(it.item))
+    };
+    for part in &selection.parts {
+        let own = Vec::from_iter(runs().filter(|it| part.matches_name(it.item)));
+        if own.is_empty() && runs().next().is_none() && periods.is_empty() && unread.is_empty() {
+            let message = format!("no backup of {cluster} contains {}", part.label);
+            return Err(Error::new(Code::NothingMatches, plain(&message)).with_remedy(plain(&format!(
+                "check the names and the namespace. To search by name, run `strongroom history NAME --cluster {cluster}`"
+            ))));
+        } else if found.is_some()
+            && !own.is_empty()
+            && !own.iter().any(|it| (it.last..=it.first).contains(&place))
+        {
+            let message = format!("{} precedes the deletion, but lacks {}", id(place), part.label);
+            return Err(Error::new(Code::NothingMatches, plain(&message)).with_remedy(
+                "the selected items existed at different times; restore them in separate commands",
+            ));
+        }
+    }
     let chosen = timeline.backups.get(place).map_or(backups.opened.info(), |it| &it.info);
     if found.is_some() && timeline.follows_gap(place - 1) {
         warnings.push(format!(

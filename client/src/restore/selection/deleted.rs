@@ -21,10 +21,11 @@ use crate::backup::items::targets::{
     defined_namespace, has_cluster, is_replaced, is_spread, object_name, rule_key, target_of,
     usual_target_flag, vault_storage_folder,
 };
+use crate::backup::readings::{self, SourceAge};
 use crate::backup::{BackupLocation, UnreadView};
+use crate::command_line::{Choice, ChoiceReason};
 use crate::name_list::first_names;
-use crate::restore::ages::{self, SourceAge};
-use crate::restore::choice::{self, Choice, ChoiceReason};
+use crate::restore::choice;
 use crate::restore::{DeletionWindow, RestoreContext, When};
 use crate::shell::quoted;
 use crate::{Error, Result, datetime};
@@ -218,7 +219,7 @@ impl<'a> History<'a> {
     }
 
     fn choice_error(&self, problem: &str, events: &[Event<'a>]) -> Error {
-        let mut choices = self.context.event_choices(self.timeline, events);
+        let mut choices = self.context.event_choices(self.timeline, events, true);
         let omitted = choices.drain(choices.len().min(OFFERED_MAX)..).count();
         let all = Vec::from_iter(events.iter().flat_map(|it| it.versions.iter().cloned()));
         if events.len() > 1
@@ -242,10 +243,10 @@ impl<'a> History<'a> {
     fn horizon(&self) -> String {
         let sources = self.timeline.backups.iter().take(1).flat_map(|it| &it.source_statuses);
         let sources = sources.map(|it| &it.source).filter(|it| self.is_selected(it));
-        let readings = sources.map(|it| {
-            ages::describe(it, self.timeline.backups[0].reading(it), self.context.session)
+        let times = sources.map(|it| {
+            readings::describe(it, self.timeline.backups[0].reading(it), self.context.session)
         });
-        format!("Later deletions are unknown: {}", Vec::from_iter(readings).join(", "))
+        format!("Later deletions are unknown: {}", Vec::from_iter(times).join(", "))
     }
 
     fn is_selected(&self, source: &String) -> bool {
@@ -498,7 +499,7 @@ impl<'a> History<'a> {
         for event in self.lost.histories.events(&others) {
             let advice = match self
                 .context
-                .event_choices(self.timeline, std::slice::from_ref(&event))
+                .event_choices(self.timeline, std::slice::from_ref(&event), true)
                 .first()
             {
                 Some(choice) => format!(". For these items, run `{}`", choice.command),

@@ -10,8 +10,8 @@ use serde::Serialize;
 use crate::backup::UnreadView;
 use crate::backup::items::filter::path_of;
 
+use crate::backup::deletions::titles;
 use crate::restore::RestoreContext;
-use crate::restore::when::titles;
 use crate::{Error, Result};
 
 /// Why an item is not restored, or perhaps not in the version that the user expects.

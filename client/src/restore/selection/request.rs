@@ -8,9 +8,25 @@ use backup::restore::{
 };
 use source_directory::restore::DirectoryTarget;
 
+use crate::backup::deletions::DeletionWindow;
 use crate::backup::items::targets::has_directory;
-use crate::restore::{ObjectQuery, When};
+use crate::restore::ObjectQuery;
 use crate::{Error, Result};
+
+/// Which versions of the selected items a restore writes. Except for the default, the backup's location
+/// only names the cluster.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum When {
+    /// Those of the backup at the location.
+    #[default]
+    Location,
+    /// Those of the last backup before the selection was deleted.
+    BeforeDeletion,
+    /// The last versions of the items that were deleted in a period.
+    Deleted(DeletionWindow),
+    /// The versions that the loss with this ID has deleted or overwritten.
+    Loss(u64),
+}
 
 /// Describes a restore. By default, it restores all items and fails on conflicts.
 #[derive(Default)]

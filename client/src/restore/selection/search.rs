@@ -12,7 +12,8 @@ use sources::history::ItemNameMatcher;
 use super::history::{self, needs_decrypted};
 use crate::backup::items::filter::path_of;
 use crate::backup::items::targets::{pattern, target_of};
-use crate::restore::{Choice, ChoiceReason, NEAREST_ITEM, RestoreContext, ages};
+use crate::backup::readings;
+use crate::restore::{Choice, ChoiceReason, NEAREST_ITEM, RestoreContext};
 use crate::shell::quoted;
 use crate::{Error, Result};
 
@@ -52,7 +53,7 @@ pub(crate) async fn other_backups(
         // Earlier deletions in a deleted namespace are not what the user is looking for.
         let has_namespace = events.first().is_some_and(|it| it.namespace.is_some());
         events.retain(|it| !has_namespace || it.namespace.is_some());
-        let mut choices = context.event_choices(&timeline, &events);
+        let mut choices = context.event_choices(&timeline, &events, true);
         choices.truncate(OFFERED_MAX);
 
         let own = timeline.place_of(opened.info().sequence).unwrap_or(0);
@@ -111,7 +112,7 @@ pub(crate) struct UnmatchedRestore<'a> {
 impl UnmatchedRestore<'_> {
     /// Extends the restore's error with where the item can be found.
     pub(crate) async fn explain(&self, error: Error) -> Error {
-        let (backup, context) = (ages::metadata(self.opened), self.context);
+        let (backup, context) = (readings::metadata(self.opened), self.context);
         let sources = assign_sources(
             self.opened.manifest(),
             context.options.choice.sources.as_ref(),
@@ -131,7 +132,7 @@ impl UnmatchedRestore<'_> {
         }
         let notes = sources
             .iter()
-            .filter_map(|it| ages::lag_note(&backup, it, context.session.time_zone()));
+            .filter_map(|it| readings::lag_note(&backup, it, context.session.time_zone()));
         notes.for_each(|note| context.session.observer().warn(&plain(&note)));
         error
     }
@@ -223,7 +224,7 @@ impl UnmatchedRestore<'_> {
     /// history does not show which of such backups has an item.
     async fn before_undecrypted(&self) -> Option<String> {
         let (info, manifest) = (self.opened.info(), self.opened.manifest());
-        let backup = ages::metadata(self.opened);
+        let backup = readings::metadata(self.opened);
         let is_hidden = |it: &bundle::SourceStatus| {
             needs_decrypted(&self.context.request, it) && backup.is_undecrypted(&it.source)
         };

@@ -26,8 +26,9 @@ use crate::Result;
 use crate::backup::items::targets::{
     is_deleted, is_server_target, object_name, pattern, target_of,
 };
+use crate::backup::readings::SourceAge;
 use crate::backup::{TrustView, find_backup};
-use crate::restore::{DeletionWindow, RestoreContext, SourceAge, origin};
+use crate::restore::{DeletionWindow, RestoreContext, origin};
 
 /// The chosen versions of a restore, ready to be planned.
 pub(crate) struct VersionBackups {

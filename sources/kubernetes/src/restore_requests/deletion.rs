@@ -111,7 +111,7 @@ pub(super) async fn other_version(
 ) -> Result<Option<(Basis, String)>, BackupReadError> {
     let timeline = lost.histories.timeline;
     let Some(place) = timeline.place_of(sequence) else { return Ok(None) };
-    let Some(gap) = timeline.gap_after(place, source, &selected_at(lost, place)) else {
+    let Some(gap) = timeline.gap_after(place, source, &selected_at(lost, place), time) else {
         return Ok(None);
     };
     let others = lost.other_versions(&gap, &|_| true).await?;

@@ -1,9 +1,9 @@
-//! The ways in which a restore selects versions, and the one command for each deletion.
+//! Describes deletions, and builds the one command that reverses each.
 
 use backup::inspect::item_kind_name;
 use backup::text::escape::plain;
 use backup::timeline::{Event, Timeline, namespace_name};
-use bundle::{Item, ItemKind};
+use bundle::Item;
 use jiff::tz::TimeZone;
 use proto_types::{LogTime, count};
 
@@ -12,21 +12,6 @@ use crate::backup::items::targets::{item_title, pattern, target_args};
 use crate::command_line::CommandLine;
 use crate::datetime;
 use crate::name_list::first_names;
-
-/// Which versions of the selected items a restore writes. Except for the default, the backup's location
-/// only names the cluster.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum When {
-    /// Those of the backup at the location.
-    #[default]
-    Location,
-    /// Those of the last backup before the selection was deleted.
-    BeforeDeletion,
-    /// The last versions of the items that were deleted in a period.
-    Deleted(DeletionWindow),
-    /// The versions that the loss with this ID has deleted or overwritten.
-    Loss(u64),
-}
 
 /// The period whose deletions a restore reverses.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -78,12 +63,12 @@ pub(crate) fn item_flags(timeline: &Timeline, event: &Event<'_>) -> Vec<String> 
     }
 }
 
-/// Describes an event, as in `namespace payments, 8 objects, at 2027-01-04 13:23:10`.
+/// Describes an event, as in `namespace payments, 8 objects, deleted at 2027-01-04 13:23:10`.
 pub(crate) fn describe_event(timeline: &Timeline, event: &Event<'_>, zone: &TimeZone) -> String {
     let items = event.items();
     let number = count(
         items.len() as u64,
-        if items[0].kind == ItemKind::Object { "object" } else { "item" },
+        if sources::kind_of_object(items[0]).is_some() { "object" } else { "item" },
     );
     let what = match event.namespace.and_then(namespace_name) {
         Some(name) => format!("namespace {}, {number}", plain(name)),
@@ -93,7 +78,11 @@ pub(crate) fn describe_event(timeline: &Timeline, event: &Event<'_>, zone: &Time
     let (shown, source) = (event.versions[0].shown, &event.versions[0].item.key.source);
     let is_late =
         timeline.follows_gap(shown) || !timeline.backups[shown].reading(source).is_watched;
-    format!("{what}, {} {}", if is_late { "by" } else { "at" }, datetime::local(event.until, zone))
+    format!(
+        "{what}, deleted {} {}",
+        if is_late { "by" } else { "at" },
+        datetime::local(event.until, zone)
+    )
 }
 
 /// Names the first few items.
