@@ -76,11 +76,9 @@ impl RestoreContext<'_> {
             let before = &timeline.backups[event.before(timeline)?].info;
             let (item, request) = (event.versions[0].item, &self.request);
             let mut args = DeletionWindow::of(event).to_args(&before.cluster_name);
-            let flags = if request.has_selection() || !names_items && event.namespace.is_none() {
-                Vec::new()
-            } else {
-                item_flags(timeline, event)
-            };
+            let is_namespace = event.namespace.is_some() && request.objects.names.is_empty();
+            let is_narrowed = is_namespace || names_items && !request.has_selection();
+            let flags = if is_narrowed { item_flags(timeline, event) } else { Vec::new() };
             // The window may also have the deletion of a namespace, which is an event of its own.
             let others =
                 events.iter().filter(|it| it.since <= event.until && event.since <= it.until);
@@ -97,7 +95,11 @@ impl RestoreContext<'_> {
                 args.extend(target.into_iter().skip(skipped));
             }
             let description = describe_event(timeline, event, self.session.time_zone());
-            let mut command = self.window_command(args);
+            let mut command = self.window_command(Vec::new());
+            if is_namespace {
+                command = command.without("-n").without("--namespace");
+            }
+            command = command.with_first(args);
             if request.is_target_implied && item.kind != bundle::ItemKind::Object {
                 command =
                     command.without("--kubeconfig").without("--context").without_switch("--wait");

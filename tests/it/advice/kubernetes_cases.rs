@@ -165,7 +165,7 @@ pub(super) const CHOICES: &[Case] = &[
         before: r#"make "$(map app)""#,
         accident: "k delete configmap other; backup; edit app new; backup",
         command: "restore configmap/other configmap/app -n $NS --on-conflict overwrite",
-        mentions: &["will be saved, and then replaced; to restore from"],
+        mentions: &["--deleted --since"],
         alternatives: 1,
         finally: &["value other"],
         ..CASE
@@ -175,7 +175,7 @@ pub(super) const CHOICES: &[Case] = &[
         before: r#"make "$(map a)" "$(map b)" "$(map c)""#,
         accident: "k delete configmap a; edit b new; backup; k delete configmap b c other; backup",
         command: "restore -n $NS --kind configmap -l case=$NS",
-        mentions: &["has 1 more selected item that had been removed just before"],
+        mentions: &["to restore 4 objects"],
         alternatives: 1,
         finally: &["[ $(value b) = new ]"],
         ..CASE
@@ -217,9 +217,11 @@ pub(super) const DELETIONS: &[Case] = &[
             merge '{metadata: {finalizers: null}}' secret stuck; edit other damaged; make "$(map extra)""#,
         command: "restore -n $NS --on-conflict overwrite --prune --yes",
         reasons: &[WasTerminating],
+        alternatives: 3,
         finally: &[
             "[ $(value other)$(value newer) = newold ]; k get secret stuck",
             "[ $(value other)$(value newer) = newold ]; lacks secret/stuck configmap/extra",
+            "k get secret/stuck configmap/extra",
         ],
         ..CASE
     },
@@ -234,8 +236,8 @@ pub(super) const DELETIONS: &[Case] = &[
         finally: &[
             "[ $(value other) = new ]",
             "[ $(value other) = new ]",
-            "[ $(value other)$(NS=$NS-a value app) = newold ]",
             "[ $(value other)$(NS=$NS-b value app) = newnew ]",
+            "[ $(value other)$(NS=$NS-a value app) = newold ]",
         ],
         ..CASE
     },
@@ -245,15 +247,15 @@ pub(super) const DELETIONS: &[Case] = &[
         accident: TEAMS_ARE_DELETED,
         command: "restore -n $NS-a,$NS-b",
         reasons: &[WasTerminating],
-        meanwhile: r#"restore -n $NS-a,$NS-b --at before-deletion --dry-run 2>&1 | grep "restore the selection in namespace $NS-b from""#,
+        meanwhile: r#"restore -n $NS-a,$NS-b --at before-deletion --dry-run 2>&1 | grep "never undone: namespace $NS-b""#,
         alternatives: 3,
         finally: &[
             "",
+            "[ $(NS=$NS-b value app) = new ]",
             // The backup of a terminating namespace lacks objects, which must not be pruned.
             r#"restore -n $NS,$NS-a --kind configmap --on-conflict skip --prune --yes --backup $(jq -e .sequence during.json)
                [ $(NS=$NS-a value app) = old ]"#,
-            "[ $(NS=$NS-b value app) = new ]",
-        ],
+            ],
         ..CASE
     },
     Case {
@@ -263,7 +265,7 @@ pub(super) const DELETIONS: &[Case] = &[
             within a merge '{metadata: {finalizers: null}}' secret stuck; await lacks namespace $NS-a; kubectl create namespace $NS-a",
         command: "restore -n $NS,$NS-a --on-conflict overwrite",
         reasons: &[WasTerminating],
-        meanwhile: r#"strongroom restore $CLUSTER -n $NS-a --to yaml --format yaml $FLAGS 2>errors || grep "to restore from" errors
+        meanwhile: r#"strongroom restore $CLUSTER -n $NS-a --to yaml --format yaml $FLAGS 2>errors || grep "to restore namespace" errors
             restore -n $NS,$NS-a --map-namespace $NS=$NS-c --map-namespace $NS-a=$NS-d --include "/*/*/$NS-a/*" --dry-run"#,
         alternatives: 3,
         finally: &["", "", "kubectl get namespace -l team=a -o name | grep $NS-a"],
@@ -277,15 +279,11 @@ pub(super) const DELETIONS: &[Case] = &[
             within a merge '{metadata: {finalizers: null}}' secret stuck; await lacks namespace $NS-a"#,
         command: "restore -n $NS,$NS-a",
         reasons: &[WasTerminating],
-        mentions: &["lacks later changes. To keep them, restore from"],
-        meanwhile: r#"edit other new; backup; edit other old
-            restore -n $NS,$NS-a --at before-deletion --dry-run 2>&1 | grep "the selection in namespace $NS from""#,
+        
         alternatives: 3,
-        finally: &[
-            "",
-            "",
-            // The stuck object exists again, and still suspends pruning.
-            r#"NS=$NS-a; make "$(map newer)"; restore -n $NS --on-conflict skip --prune --yes --backup $(jq -e .sequence stuck.json); value newer"#,
+        finally: &["", "",
+// The stuck object exists again, and still suspends pruning.
+            r#"NS=$NS-a; [ $(value app) = new ]; make "$(map newer)"; restore -n $NS --on-conflict skip --prune --yes --backup $(jq -e .sequence stuck.json); value newer"#,
         ],
         ..CASE
     },

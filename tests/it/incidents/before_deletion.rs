@@ -32,16 +32,16 @@ async fn incident_namespace_restored_from_before_deletion() {
     assert_eq!(refused.exit, 5, "{}{}", refused.stdout, refused.stderr);
     let command = recommended(refused.stderr.rsplit("help: ").next().unwrap(), "restore");
     assert!(command.contains("--exclude 'no such*'"), "{command}");
-    assert!(command.ends_with("--at before-deletion"), "{command}");
-    for (flags, typed) in [(" -o json", "y"), ("", "n")] {
+    assert!(command.contains("harbour --deleted --since"), "{command}");
+    for (flags, typed) in [(" -o json", "1"), ("", "n")] {
         let (exit, screen) = answer(&site, &format!("{RESTORE}{flags}"), typed).await;
-        assert_eq!((exit, screen.contains("[y/N]")), (5, flags.is_empty()), "{screen}");
+        assert_eq!((exit, screen.contains("Enter a number")), (5, flags.is_empty()), "{screen}");
     }
     assert_ne!(site.try_run("kubectl get namespace shop").await.exit, 0);
     for selection in ["secret/db cm/api -n shop", "--to-kubernetes -l tier=front"] {
         let preview = format!("strongroom restore harbour {selection} --dry-run");
         let refused = site.try_run(&preview).await;
-        assert!(refused.stderr.contains("--at before-deletion"), "{}", refused.stderr);
+        assert!(refused.stderr.contains("--deleted --since"), "{}", refused.stderr);
         site.run(&format!("{preview} --at before-deletion")).await;
     }
     site.run(&command).await;
@@ -53,7 +53,7 @@ async fn incident_namespace_restored_from_before_deletion() {
     site.run("kubectl patch -n shop configmap/web -p '{\"data\": {\"added\": \"later\"}}'").await;
     let edited = site.run(CONTENTS).await;
     let last = delete_shop(&site).await;
-    let (exit, screen) = answer(&site, RESTORE, "y").await;
+    let (exit, screen) = answer(&site, RESTORE, "1").await;
     assert_eq!(exit, 0, "after backup {last}: {screen}");
     assert_eq!(site.run(CONTENTS).await, edited);
 

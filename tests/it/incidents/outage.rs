@@ -31,6 +31,9 @@ async fn incident_long_coordinator_outage() {
 }
 
 async fn restore_two_days_ago(site: &Installation, to: &str) -> String {
-    site.run(&format!("strongroom restore harbour --at '2d ago' --to {to}")).await;
+    // Nobody knows when the ledger was spoiled, so the user has to accept the older version.
+    let command = format!("strongroom restore harbour --at '2d ago' --to {to}");
+    assert_eq!(site.try_run(&command).await.exit, 2);
+    site.run(&format!("{command} --allow-gap 3d")).await;
     site.run(&format!("cat {to}/ledger")).await
 }

@@ -32,7 +32,7 @@ async fn deleted_files_return_in_their_last_versions() {
     agent.restore(&WINDOW, &to).await.assert_refused(
         "no deletion",
         Code::NothingMatches,
-        &["newest backup"],
+        &["directory last read"],
     );
 
     std::fs::remove_dir_all(source.join("old")).unwrap();

@@ -131,7 +131,7 @@ async fn vault_secrets_restore_individually_without_touching_others() {
     back_up_complete(&agent).await;
     let other = ["restore", &agent.cluster, "--to-vault", "--include", "secret/other"];
     let refused = run_with_kek(&agent, &other).await;
-    refused.assert_refused("a deleted version", Code::NothingMatches, &["--at before-deletion"]);
+    refused.assert_refused("a deleted version", Code::NothingMatches, &["--deleted --since"]);
     let preview = [&other[..], &["--at", "before-deletion", "--diff"]].concat();
     let report = run_with_kek(&agent, &preview).await.success().json();
     assert_eq!(report["point"], format!("{}@{before}", agent.cluster));

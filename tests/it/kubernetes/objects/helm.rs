@@ -79,7 +79,9 @@ async fn kubernetes_helm_releases_are_restored_as_units() {
     shell.run("helm4 -n four uninstall cafe").await;
     shell.agent.backup().await;
     // The ServiceAccount of a revision that was rolled back outlives the release.
-    let found = shell.restore("-n four --helm-release cafe --at before-deletion").await;
+    let command = "-n four --helm-release cafe --at before-deletion";
+    assert_eq!(shell.restore(command).await.error().0, "CHOICE_NEEDED", "it has a ClusterRole");
+    let found = shell.restore(&format!("{command} --yes")).await;
     assert_eq!(found.success().json()["point"], before);
     assert_eq!(shell.restore("--helm-release absent").await.error().0, "NOTHING_MATCHES");
 

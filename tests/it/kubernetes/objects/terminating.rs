@@ -126,11 +126,8 @@ async fn kubernetes_terminating_objects_are_skipped_unless_included() {
 #[track_caller]
 pub(crate) fn recommended(output: &CliOutput) -> String {
     let (_, message) = output.error();
-    let is_same_backup = |line: &&str| {
-        line.contains("the skipped objects, run") || line.contains("everything else, run")
-    };
-    let lines = message.lines().filter(|line| !is_same_backup(line));
-    let commands = Vec::from_iter(lines.filter_map(|line| Some(line.split_once("run: ")?.1)));
+    let commands =
+        Vec::from_iter(message.lines().map(str::trim).filter(|it| it.contains(" --deleted ")));
     assert_eq!(commands.len(), 1, "{message}");
     commands[0].to_owned()
 }
@@ -172,7 +169,6 @@ async fn kubernetes_errors_recommend_a_backup_from_before_the_deletion() {
         .expect("it is empty");
     agent.backup().await;
 
-    let from_good = format!("--backup {good}");
     for flags in [
         &["-n", "shop", "--dry-run", "--backup", &terminating][..],
         &["-n", "shop", "--diff", "--backup", &terminating],
@@ -181,10 +177,9 @@ async fn kubernetes_errors_recommend_a_backup_from_before_the_deletion() {
     ] {
         let refused = restore(&agent, &server, flags).await;
         refused.assert_refused(&format!("{flags:?}"), Code::NothingMatches, &[]);
-        let selector =
-            if flags.contains(&"--backup") { &from_good } else { "--at before-deletion" };
-        assert!(recommended(&refused).ends_with(selector), "{flags:?}: {}", refused.stderr);
-        assert!(refused.error().1.contains(&format!("from {good},")), "{}", refused.stderr);
+        let preview = if flags.contains(&"--backup") { "" } else { " --dry-run" };
+        let offered = paste(&agent.cli, &(recommended(&refused) + preview)).await;
+        assert_eq!(offered.success().json()["point"], good, "{flags:?}");
     }
     let (kek, kubeconfig) = (agent.kek(), server.kubeconfig("admin"));
     let flags = ["--kek", text(&kek), "--kubeconfig", text(&kubeconfig)];
@@ -192,13 +187,20 @@ async fn kubernetes_errors_recommend_a_backup_from_before_the_deletion() {
     let form =
         format!("cluster={}&at={terminating}&target=to-kubernetes&namespace=shop", agent.cluster);
     let (_, page) = ui.preview(&form).await;
-    assert!(page.contains(&format!("name=\"at\" value=\"{good}\">Preview {good}<")), "{page}");
+    assert!(
+        page.contains("name=\"choice\"") && page.contains("namespace shop, 7 objects"),
+        "{page}"
+    );
     assert!(page.contains("role=\"alert\"") && !page.contains("name=\"confirm\""), "{page}");
     let (_, page) = ui.preview(&form.replace(&terminating, "before-deletion")).await;
     assert!(page.contains(&good) && page.contains("name=\"confirm\""), "{page}");
     let out = agent.directory().join("manifests");
     let as_yaml = ["--backup", &terminating, "-n", "shop", "--format", "yaml"];
-    agent.restore(&as_yaml, &out).await.assert_refused("manifests", Code::Partial, &[&from_good]);
+    agent.restore(&as_yaml, &out).await.assert_refused(
+        "manifests",
+        Code::Partial,
+        &["--deleted --since"],
+    );
 
     let refused = restore(&agent, &server, &["-n", "shop"]).await;
     let _ = paste(&agent.cli, &recommended(&refused)).await.success();

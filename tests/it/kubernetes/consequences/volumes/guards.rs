@@ -470,7 +470,7 @@ async fn kubernetes_every_endangered_or_lost_volume_is_named() {
         let plan = user.script("restore --backup 1 sts/db -n $NS --dry-run").await;
         assert_mentions(plan, &["will not have the earlier data", "data-db-0"]);
         let newest = user.script("restore --at before-deletion -n $NS --dry-run 2>&1").await;
-        assert_mentions(newest, &["has only recreated"]);
+        assert_mentions(newest, &["never undone"]);
         let command = "restore --backup 1 -n $NS --on-conflict overwrite";
         assert_mentions(
             user.run(command).await.message,
