@@ -261,7 +261,7 @@ impl<'a> RestoreContext<'a> {
             }
             self.request.objects.resolve_kinds(&mut self.options.choice, &opened).await?;
             selection::objects::select(&mut self, &opened).await?;
-            self.versions.iter().for_each(|versions| versions.narrow(&mut self.options));
+            self.versions.iter().for_each(|versions| versions.narrow(&mut self.options, &opened));
 
             // Build, validate and show the plan. These steps are the same in every mode.
             let plan = self.plan(&opened).await?;

@@ -156,7 +156,7 @@ fn is_spoiled(path: &[u8], old: &[u8], new: &[u8]) -> bool {
             && data(old).zip(data(new)).is_some_and(has_no_new_value)
     };
     DATA_KINDS.iter().any(|kind| path.starts_with(kind))
-        && (is_blanked() || helm_record::is_uninstalled(new))
+        && (is_blanked() || helm_record::uninstallation(new).is_some())
 }
 
 /// Compares as a restore does. A restore also keeps volumes retained, and tokens are reissued.

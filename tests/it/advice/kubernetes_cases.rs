@@ -279,7 +279,6 @@ pub(super) const DELETIONS: &[Case] = &[
             within a merge '{metadata: {finalizers: null}}' secret stuck; await lacks namespace $NS-a"#,
         command: "restore -n $NS,$NS-a",
         reasons: &[WasTerminating],
-        
         alternatives: 3,
         finally: &["", "",
 // The stuck object exists again, and still suspends pruning.

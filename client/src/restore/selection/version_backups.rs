@@ -224,9 +224,10 @@ impl VersionBackups {
     }
 
     /// Makes the restore's filter pass only the lost items.
-    pub(crate) fn narrow(&self, options: &mut RestoreOptions) {
+    pub(crate) fn narrow(&self, options: &mut RestoreOptions, base: &OpenedBackup) {
         let (keys, original) = (self.combined.clone(), options.choice.filter.take());
-        options.choice.filter = Some(Arc::new(OnlyItems { keys, original }));
+        options.choice.filter =
+            Some(Arc::new(OnlyItems { keys, original, manifest: base.manifest().clone() }));
     }
 
     /// Plans the restore into each target that has lost items.
@@ -269,11 +270,20 @@ impl VersionBackups {
 struct OnlyItems {
     keys: Vec<Arc<HashSet<ItemKey>>>,
     original: Option<Arc<dyn RestoreFilter>>,
+    manifest: Arc<bundle::Manifest>,
 }
 
 impl RestoreFilter for OnlyItems {
     fn matches_name(&self, item: &Item) -> bool {
-        self.keys.iter().any(|keys| keys.contains(&item.key))
+        let contains = |key: &ItemKey| self.keys.iter().any(|keys| keys.contains(key));
+        // A deleted namespace also gets the objects that a plan derives, such as the Secret with the cluster key.
+        contains(&item.key)
+            || find(&self.manifest.items, &item.key).is_none()
+                && namespace_key(item).is_some_and(|key| contains(&key))
+                && self
+                    .original
+                    .as_ref()
+                    .is_none_or(|it| it.matches_name(item) && !it.needs_content())
     }
 
     fn needs_content(&self) -> bool {

@@ -27,15 +27,25 @@ pub(crate) fn revision_of(name: &ObjectName) -> Option<(&str, u64)> {
     is_storage.then_some((release, revision.parse().ok()?))
 }
 
-/// Returns whether a stored object is the record of a release that is being, or has been, uninstalled.
-pub(crate) fn is_uninstalled(object: &[u8]) -> bool {
+/// The progress of `helm uninstall`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Uninstallation {
+    Begun,
+    Finished,
+}
+
+/// Returns the progress, if a stored object is the record of a release that is being, or has been, uninstalled.
+pub(crate) fn uninstallation(object: &[u8]) -> Option<Uninstallation> {
     // Searching is much faster than parsing.
-    if !str::from_utf8(object).is_ok_and(|it| it.contains("\"uninstall")) {
-        return false;
-    }
-    let object: Value = backup::json::parse(object).unwrap_or_default();
+    str::from_utf8(object).ok().filter(|it| it.contains("\"uninstall"))?;
+    let object: Value = backup::json::parse(object).ok()?;
     let labels = &object["metadata"]["labels"];
-    labels["owner"] == "helm" && matches!(text(&labels["status"]), "uninstalling" | "uninstalled")
+    match text(&labels["status"]) {
+        _ if labels["owner"] != "helm" => None,
+        "uninstalling" => Some(Uninstallation::Begun),
+        "uninstalled" => Some(Uninstallation::Finished),
+        _ => None,
+    }
 }
 
 /// Returns the namespace and name of the release that manages an object or is recorded in it.
