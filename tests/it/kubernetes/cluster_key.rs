@@ -152,7 +152,7 @@ async fn kubernetes_cluster_key_of_a_terminating_namespace_is_reported() {
 
     // After a new installation, only the key is missing.
     install().await;
-    let done = restore(&agent, &server, &["-n", "strongroom"]).await;
+    let done = restore(&agent, &server, &["-n", "strongroom", "--backup", "2"]).await;
     done.assert_refused("the key is skipped", Code::Partial, &["strongroom-store-secret"]);
     let _ = paste(&agent.cli, &recommended(&done)).await.success();
     assert_eq!(secret_value(&server, "kek.key").await, Some(key));

@@ -368,7 +368,16 @@ impl SourceLedger {
 
     /// Forgets the losses of the items that have their content of the given backup again.
     pub(super) fn forget_restored(&mut self, restored: &HashMap<u64, u64>) {
-        self.lost.retain(|lost| restored.get(&lost.name).is_none_or(|good| lost.last_good < *good));
+        // The versions that followed a reported loss are damaged. Those that followed an ordinary edit are not.
+        let is_restored = |lost: &&LostItem| restored.get(&lost.name) == Some(&lost.last_good);
+        let edits = self.lost.iter().filter(is_restored).filter(|it| it.awaited_by.is_none());
+        let edits: HashSet<u64> = edits.map(|it| it.name).collect();
+        self.lost.retain(|lost| match restored.get(&lost.name) {
+            Some(good) if lost.last_good > *good => {
+                lost.awaited_by.is_some() && edits.contains(&lost.name)
+            }
+            good => good != Some(&lost.last_good),
+        });
     }
 
     /// Marks a loss as undone once all of its items have their old content, and dismisses an

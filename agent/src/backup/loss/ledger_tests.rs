@@ -695,6 +695,20 @@ fn overwrite_ends_when_it_is_restored_after_a_hotfix() {
 }
 
 #[test]
+fn deletion_stays_open_if_an_item_returns_from_before_an_edit() {
+    let mut source = LedgerHarness { interval: 8000, ..LedgerHarness::files() };
+    let original = source.content.clone();
+    source.write(&files(0..1), "other").backup();
+    let edited = source.content.clone();
+    assert_eq!(source.lose(&files(0..20)), [false]);
+    for (content, is_undone) in [(original, false), (edited, true)] {
+        source.content = content;
+        source.backup();
+        assert_eq!(source.ledger.incidents[0].is_undone, is_undone);
+    }
+}
+
+#[test]
 fn deletion_stays_open_if_its_items_are_recreated_with_other_values() {
     let mut source = busy_cluster();
     assert_eq!(source.lose(&namespace("shop")), [false]);
