@@ -375,14 +375,16 @@ async fn kubernetes_printed_permissions_suffice_and_gaps_are_named() {
     let status = agent.cli.json(&["status"]).await;
     assert!(status.to_string().contains("source-forbidden"), "{status}");
 
-    // A full restore of the incomplete backup is reported as partial, but a selection that is
-    // complete succeeds.
+    // A full restore of the incomplete backup is reported as partial, and so is one of an object that
+    // it carried over. A selection that was read succeeds.
     let whole = restore(&agent, &server, &["--on-conflict", "skip"]).await;
     let (code, message) = whole.error();
     assert_eq!((whole.exit, code.as_str()), (6, "PARTIAL"), "{message}");
     assert!(message.contains("source kubernetes") && message.contains("incomplete"), "{message}");
     let part = ["--kind", "Secret", "-n", "strongroom", "--on-conflict", "skip"];
-    let _ = restore(&agent, &server, &part).await.success();
+    let carried = restore(&agent, &server, &part).await;
+    carried.assert_refused("a carried Secret", proto_types::Code::Partial, &["may be outdated"]);
+    let _ = restore(&agent, &server, &["namespace/strongroom"]).await.success();
 
     // Watching for changes needs one more permission, which the agent names.
     let before = std::fs::read_to_string(agent.config()).expect("a config");
