@@ -35,7 +35,8 @@ async fn restart(fleet: &mut Fleet, agent: &mut Agent, hours: u64) {
 /// Returns the content that `restore --at` selects, for a user whose clock is `hours` ahead.
 async fn content_at(agent: &Agent, hours: u64, at: &str) -> String {
     let (to, kek) = (tempfile::tempdir().expect("a directory"), agent.kek());
-    let mut command = agent.cli.command(&["restore", "harbour", "--at", at]);
+    let mut command =
+        agent.cli.command(&["restore", "harbour", "--at", at, "--allow-gap", "1000d"]);
     command.arg("--to").arg(to.path()).arg("--kek").arg(kek).envs(clock_ahead(hours));
     Cli::finish(command).await.success();
     std::fs::read_to_string(to.path().join("state")).expect("restored")

@@ -139,11 +139,10 @@ async fn kubernetes_objects_restore_and_conflicts_are_saved_first() {
     let _ = restore(&agent, &server, &["--on-conflict", "overwrite"]).await.success();
     assert_eq!(server.get(&format!("{SHOP}/secrets/db")).await["data"], changed["data"]);
 
-    // If the newest backup lacks the object, the error names a backup that has it, however it was
+    // If the newest backup lacks the object, the error offers to restore it, however it was
     // selected.
     server.delete(&format!("{SHOP}/configmaps/app")).await;
-    let gone = agent.backup().await;
-    let last = format!("core/ConfigMap/shop/app is in {}@{}", agent.cluster, gone - 1);
+    agent.backup().await;
     for asked in [
         &["--include", "core/ConfigMap/shop/app"][..],
         &["--include", "ConfigMap/shop/app"],
@@ -151,7 +150,11 @@ async fn kubernetes_objects_restore_and_conflicts_are_saved_first() {
         &["--include", "app", "--kind", "configmaps", "-n", "shop"],
     ] {
         let lost = restore(&agent, &server, asked).await;
-        lost.assert_refused(&format!("{asked:?}"), Code::NothingMatches, &[&last]);
+        lost.assert_refused(
+            &format!("{asked:?}"),
+            Code::NothingMatches,
+            &["ConfigMap shop/app, deleted"],
+        );
     }
     let other = restore(&agent, &server, &["--include", "secret/db", "-n", "shop"]).await;
     assert_eq!(outcome(&other.success().json(), "core/Secret/shop/db"), "unchanged");

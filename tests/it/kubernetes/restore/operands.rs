@@ -93,10 +93,10 @@ async fn kubernetes_named_objects_restore_into_the_current_context() {
     assert_eq!(paths(&report["report"]["objects"]), ["core/Secret/shop/db"]);
     assert!(server.has(SHOP_DB).await && !server.has(LAB_DB).await);
 
-    // The error names the older backup that has a deleted object.
+    // The error offers to restore a deleted object.
     agent.backup().await;
     let done = restore(&agent, &config, &[cluster, "secret/db", "-n", "lab"]).await;
-    done.assert_refused("a deleted object", Code::NothingMatches, &[first.as_str()]);
+    done.assert_refused("a deleted object", Code::NothingMatches, &["--deleted --since"]);
     let arguments = [first.as_str(), "secrets/db", "clusterrole/op*", "-n", "lab"];
     let report = restore(&agent, &config, &arguments).await.success().json();
     assert_eq!(
