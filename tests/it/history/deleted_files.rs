@@ -52,7 +52,7 @@ async fn history_finds_deleted_file() {
     let ask = ["history", "menu[1].txt", "--cluster", &agent.cluster, "--kek", kek];
     let (given, to) = (backup(gone), out.to_str().expect("UTF-8"));
     let by_id = ["restore", &given, "--include", "menu*", "--to", to, "--kek", kek];
-    let how = format!("--backup {}", backup(stew));
+    let how = format!("restore {} --deleted --since", agent.cluster);
     agent.cli.run(&by_id).await.assert_refused("a positional ID", Code::NothingMatches, &[&how]);
     let history = agent.cli.json(&ask).await;
     let state = |change: &str, first, last| (change.to_owned(), backup(first), backup(last));

@@ -294,7 +294,7 @@ async fn neuvector_secret_or_admin_key_errors_raise_findings() {
     let files = fleet.scratch("secret");
     restore(&agent, backup, &["--to", text(&files), "--include", "store-secret.json"])
         .await
-        .assert_refused("the earlier Secret", proto_types::Code::Partial, &["may be outdated"]);
+        .assert_refused("the earlier Secret", Code::Partial, &["may be outdated"]);
     let kept =
         serde_json::from_slice(&std::fs::read(files.join("store-secret.json")).expect("a file"))
             .expect("JSON");
