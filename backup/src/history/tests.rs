@@ -48,7 +48,7 @@ fn a_backup_lists_base_items_with_delta_applied() {
         let (claims, signer) =
             (SignedManifestClaims::expected(info), SigningPublicKey::from_bytes([3; 32]));
         Ok(ManifestView {
-        readings: Vec::new(),
+            readings: Vec::new(),
             claims,
             signer,
             predecessor: BundleId::ZERO,

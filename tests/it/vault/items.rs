@@ -473,7 +473,8 @@ async fn vault_memberships_follow_undo_and_the_last_backup() {
     vault.call("DELETE", ana, Value::Null).await;
     back_up_complete(&agent).await;
     let (cluster, safety) = (agent.cluster.as_str(), agent.directory().join("safety"));
-    let flags = ["--deleted", "--since", "1h", "--to-vault", "--safety-dir", text(&safety)];
+    let flags =
+        ["--deleted", "--since", "1h", "--yes", "--to-vault", "--safety-dir", text(&safety)];
     run_with_kek(&agent, &[&["restore", cluster][..], &flags].concat()).await.success();
     assert_eq!(groups().await, json!([]));
 
@@ -507,7 +508,8 @@ async fn vault_items_deleted_in_different_backups_are_restored_together() {
         back_up_complete(&agent).await;
     }
 
-    let words = ["restore", agent.cluster.as_str(), "--deleted", "--since", "1h", "--to-vault"];
+    let words =
+        ["restore", agent.cluster.as_str(), "--deleted", "--since", "1h", "--yes", "--to-vault"];
     let report = run_with_kek(&agent, &words).await.success().json();
     for (entity, group) in [(ana, devs), (bob, ops)] {
         let id = get(entity).await["id"].take();
@@ -540,7 +542,8 @@ async fn vault_renamed_group_is_not_restored_under_its_old_name() {
         vault.call("POST", &path, json!({"name": name, "policies": ["read"]})).await;
     }
     back_up_complete(&agent).await;
-    let words = ["restore", agent.cluster.as_str(), "--deleted", "--since", "1h", "--to-vault"];
+    let words =
+        ["restore", agent.cluster.as_str(), "--deleted", "--since", "1h", "--yes", "--to-vault"];
     assert_eq!(run_with_kek(&agent, &words).await.success().json()["changed"], false);
 
     vault.call("POST", devs, json!({"policies": ["other"]})).await;

@@ -132,7 +132,17 @@ pub async fn before_deletion(
                 let event = describe_event(&timeline, event, zone);
                 format!("a smaller deletion was never undone: {event}. To restore it, pass --deleted instead of --at")
             }));
-            (0, "it is the newest backup, and no deletion of a namespace or of half of the selection remains to be undone".to_owned())
+            // A backup that has only carried the selection over may be unable to restore it.
+            let items = Vec::from_iter(
+                lost.histories.runs.values().map(|it| it[0].item).filter(|it| lost.is_selected(it)),
+            );
+            let read = timeline
+                .backups
+                .iter()
+                .position(|backup| items.iter().any(|it| !backup.is_unread(it)));
+            let cause = "it is the newest backup that has read the selection, and no deletion of a namespace or of \
+                         half of the selection remains to be undone";
+            (read.unwrap_or(0), cause.to_owned())
         }
     };
     let runs = || {
