@@ -189,6 +189,12 @@ impl Error {
         self
     }
 
+    /// Creates the error of a restore that has written nothing, because the user has to choose.
+    pub(crate) fn choice_needed(problem: &str, choices: Vec<Choice>) -> Self {
+        let error = Self::new(Code::ChoiceNeeded, escape::plain(problem));
+        error.with_writes(RestoreWrites::default()).with_choices(choices)
+    }
+
     /// Adds the commands that the user can choose from to the remedy.
     pub(crate) fn with_choices(self, choices: Vec<Choice>) -> Self {
         let Some(first) = choices.first() else { return self };

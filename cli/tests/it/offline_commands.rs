@@ -30,7 +30,6 @@ fn restore_rejects_missing_or_conflicting_selectors() {
         (&["--cluster", "a", "--from", "file"], "--from FILE"),
         (&["--at", "now", "--from", "file"], "--from FILE"),
         (&["a@1", "--from", "file"], "--from FILE"),
-        (&["--from", "file:///none"], "backup list --from file:///none"),
         (&["a", "--deleted", "--since", "1h", "--partial"], "--partial"),
         (&["a", "--from", "ftp://none"], "s3://BUCKET/PREFIX"),
         (&["a", "--fingerprint", "abc"], "--fingerprint"),

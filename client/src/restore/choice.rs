@@ -1,23 +1,14 @@
 //! The commands that a restore offers when the user has to choose, or when it finds nothing.
 
-use backup::restore::RestoreWrites;
 use backup::store::BackupInfo;
-use backup::text::escape::plain;
+
 use backup::timeline::{Event, Timeline};
-use proto_types::Code;
 
 use super::{DeletionWindow, RestoreContext, When};
 use crate::backup::deletions::{describe_event, item_flags};
 use crate::backup::items::targets::target_args;
 use crate::command_line::{Choice, ChoiceReason, CommandLine};
-use crate::{Error, datetime, shell};
-
-/// Returns the error of a restore that has written nothing, because the user has to choose.
-pub(super) fn needed(problem: &str, choices: Vec<Choice>) -> Error {
-    Error::new(Code::ChoiceNeeded, plain(problem))
-        .with_writes(RestoreWrites::default())
-        .with_choices(choices)
-}
+use crate::{datetime, shell};
 
 impl RestoreContext<'_> {
     /// Returns the user's command without its choice of versions, and without the consent given for those.

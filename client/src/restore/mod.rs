@@ -268,7 +268,7 @@ impl<'a> RestoreContext<'a> {
             let caveats = PlanCaveats::find(&self, &opened, &plan).await?;
             if let Some(stop) = caveats.stop.as_ref().filter(|_| mode == RestoreMode::Apply) {
                 plan.precautions().iter().for_each(|it| session.observer().warn(it));
-                return Err(choice::needed(&stop.problem, stop.choices.clone()));
+                return Err(Error::choice_needed(&stop.problem, stop.choices.clone()));
             }
             if let Some(recorder) = recorder {
                 recorder.check_review(PlanReview::of(&plan).await?)?;

@@ -25,7 +25,7 @@ use crate::backup::readings::{self, SourceAge};
 use crate::backup::{BackupLocation, UnreadView};
 use crate::command_line::{Choice, ChoiceReason};
 use crate::name_list::first_names;
-use crate::restore::choice;
+
 use crate::restore::{DeletionWindow, RestoreContext, When};
 use crate::shell::quoted;
 use crate::{Error, Result, datetime};
@@ -236,7 +236,7 @@ impl<'a> History<'a> {
             0 => problem.to_owned(),
             _ => format!("{problem}. To list {omitted} earlier ones, pass --until TIME"),
         };
-        choice::needed(&format!("{problem}. {}", self.horizon()), choices)
+        Error::choice_needed(&format!("{problem}. {}", self.horizon()), choices)
     }
 
     /// Says until when deletions are known.
