@@ -1,7 +1,7 @@
 //! Selects mimalloc on Linux, and tunes it by re-executing the process with its options set.
 //!
 //! By default, mimalloc keeps freed pages for a second and requests transparent huge pages. That
-//! doubles the peak memory of an agent in a large cluster (docs/benchmarks.md), and clearing the
+//! doubles the peak memory of an agent in a large cluster and of a history search, and clearing the
 //! pages took a sixth of the CPU time of a Kubernetes restore. A re-exec is needed because mimalloc
 //! reads its options from the environment before `main` runs.
 

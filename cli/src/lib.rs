@@ -145,6 +145,14 @@ pub const fn is_server(cli: &Cli) -> bool {
     }
 }
 
+/// Returns whether the command reads all of a cluster's backups, on many threads.
+pub const fn reads_history(cli: &Cli) -> bool {
+    matches!(
+        cli.command,
+        Command::Changes(_) | Command::Find(_) | Command::History(_) | Command::Ui(_)
+    )
+}
+
 /// Returns whether the command is a Kubernetes restore, which mostly sends thousands of small API
 /// requests.
 pub fn restores_objects(cli: &Cli) -> bool {

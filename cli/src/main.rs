@@ -35,7 +35,7 @@ fn main() -> ExitCode {
         }
         ParseOutcome::Run(cli) => {
             let screen = Screen::for_process(cli.global.output);
-            if cli::is_server(&cli) || cli::restores_objects(&cli) {
+            if cli::is_server(&cli) || cli::restores_objects(&cli) || cli::reads_history(&cli) {
                 allocator::reexec_with_options();
             }
             let done = std::panic::catch_unwind(AssertUnwindSafe(|| start(*cli, screen.clone())));

@@ -29,6 +29,8 @@ use reader::{ManifestView, split_transient_error};
 
 /// Number of manifest entries that limits how far a wide window reads ahead.
 const ENTRIES_AT_ONCE: u64 = 200_000;
+/// Number of manifests in one request. Typical deltas then fit in its response.
+const PREFETCHED_MANIFESTS: usize = 512;
 
 /// A predicate that selects items.
 pub type HistoryItemFilter = Arc<dyn Fn(&Item) -> bool + Send + Sync>;
@@ -134,17 +136,23 @@ pub async fn walk(
         let new = needs(info).filter(|id| last_use.insert(*id, place).is_none());
         order.extend(new.map(|id| (id, info)));
     }
-    if reader.is_exhaustive {
-        let manifests: Vec<_> = order.iter().map(|(id, _)| ByteRange::whole(*id)).collect();
-        reader.through.store().prefetch(&manifests);
-    }
+    let manifests = Vec::from_iter(order.iter().map(|(id, _)| ByteRange::whole(*id)));
+    let mut batches = manifests.chunks(PREFETCHED_MANIFESTS).filter(|_| reader.is_exhaustive);
     let mut event =
         ProgressEvent { bytes_total: order.len() as u64, ..ProgressEvent::begin(Phase::Reading) };
     // A full manifest has an entry for each item, and about one for each MiB of content.
     let entries = backups.iter().map(|info| info.items.saturating_add(info.logical_bytes >> 20));
     let window = reader.window(entries, ENTRIES_AT_ONCE);
-    let mut reads = stream::iter(order)
-        .map(|(id, info)| async move { (id, reader.manifest(id, info, wanted).await) })
+    let mut reads = stream::iter(order.into_iter().enumerate())
+        .map(|(index, (id, info))| {
+            let batch =
+                index.is_multiple_of(PREFETCHED_MANIFESTS).then(|| batches.next()).flatten();
+            async move {
+                // The earlier reads have started, and so have taken their part of the previous batch.
+                batch.into_iter().for_each(|it| reader.through.store().prefetch(it));
+                (id, reader.manifest(id, info, wanted).await)
+            }
+        })
         .buffered(window);
     let mut parts: HashMap<BundleId, Result<ManifestView, String>> = HashMap::new();
     let mut unread = UnreadBackups::new();

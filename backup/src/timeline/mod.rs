@@ -26,7 +26,7 @@ use crate::history::{BackupItems, HistoryItemFilter, ItemChangeKind, ItemPair, L
 use crate::source::loss::LossRules;
 use crate::store::BackupInfo;
 
-/// What the timeline needs to know about the kinds of sources, which a manifest does not name.
+/// The rules of all kinds of sources. A manifest does not name the kind of a source.
 pub struct ItemRules {
     /// The rules for an item that is an API object.
     pub of_object: fn(&Item) -> Option<&'static LossRules>,
@@ -228,9 +228,9 @@ impl Timeline {
         let has_same_keys = have_same_keys(&self.backups[older].info, &self.backups[newer].info);
         let wanted = |item: &Item| compared(item) && (self.wanted)(item);
         let candidates = self.oldest.candidates(items);
-        let pairs = Vec::from_iter(
-            candidates.filter_map(|both| ItemPair::of(both, has_same_keys, &wanted)),
-        );
+        let pairs = candidates.filter_map(|both| ItemPair::of(both, has_same_keys, &wanted));
+        let mut pairs = Vec::from_iter(pairs);
+        pairs.shrink_to_fit();
         (!pairs.is_empty()).then(|| {
             let beside = [&self.oldest, items].map(|of| (self.rules.context_items)(&pairs, of));
             TimelineStep { newer, older, pairs, beside }

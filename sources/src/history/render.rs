@@ -28,6 +28,8 @@ const COMPARED_BYTES_MAX: u64 = 32 << 20;
 pub(crate) const CONTEXT_BYTES_MAX: u64 = 64 << 20;
 /// Size of one fetch batch, unless a single item is larger.
 const BATCH_BYTES: u64 = 16 << 20;
+/// Maximum number of jobs in one batch. Their contents fit in one request.
+const BATCH_JOBS: usize = 2048;
 /// Maximum total bytes fetched by one call.
 const ALL_BYTES_MAX: u64 = 1 << 30;
 
@@ -155,7 +157,7 @@ pub async fn render_changes(
         };
         (left, bytes) = (rest, bytes + job.all_bytes());
         batch.push(job);
-        if bytes >= BATCH_BYTES {
+        if bytes >= BATCH_BYTES || batch.len() == BATCH_JOBS {
             run(&std::mem::take(&mut batch), detail, &mut rendered).await?;
             bytes = 0;
         }
@@ -179,7 +181,7 @@ fn plan<'a>(
     (keys, detail): (&HashSet<&ItemKey>, DiffDetail),
     jobs: &mut Vec<DiffJob<'a>>,
 ) -> Vec<RenderedChange> {
-    let mut all = Vec::new();
+    let mut all = Vec::with_capacity(pairs.len());
     for (place, pair) in pairs.iter().enumerate() {
         let sources =
             [pair.before.as_ref().unwrap_or(&pair.item), &pair.item].map(|of| &of.key.source);
