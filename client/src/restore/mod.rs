@@ -354,9 +354,16 @@ impl<'a> RestoreContext<'a> {
         !self.backup.is_file() && self.session.bucket().is_none()
     }
 
+    /// Returns how far a backup is verified. The user has not asked for an older one if the history chose it.
+    fn trust(&self, opened: &OpenedBackup) -> TrustView {
+        let trust = TrustView::of(opened);
+        let is_requested = self.request.when == When::Location;
+        TrustView { newer_seen: trust.newer_seen.filter(|_| is_requested), ..trust }
+    }
+
     /// Builds the plan, and asks the targets to validate it. Changes nothing.
     async fn plan<'p>(&'p self, opened: &'p OpenedBackup) -> Result<RestorePlan<'p>> {
-        TrustView::of(opened).warn_of_problems(self.session.observer());
+        self.trust(opened).warn_of_problems(self.session.observer());
         if let Err(error) = selection::missing::check_source(opened, self.request.source.as_deref())
         {
             return Err(selection::missing::explain_no_match(error, self, opened).await);

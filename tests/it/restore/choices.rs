@@ -110,7 +110,9 @@ async fn time_in_a_gap_with_another_version_needs_a_choice() {
         agent.backup().await;
     }
     until_left(&agent.cli, "harbour", &[1, 4, 5]).await;
-    // The pinned backup was pruned, which would look like a rollback.
+    // This machine saw backup 3 last, and cannot tell whether a coordinator hides it.
+    let refused = agent.restore(&["--at", &at], &to).await;
+    refused.assert_refused("a pruned pin", Code::Rollback, &["has pruned", "--backup harbour@1"]);
     agent.restore(&["--dry-run"], &to).await.success();
     assert_gap(&agent, &to, &at, "pruned", [(1, "soup"), (4, "dumplings")]).await;
 }

@@ -1,13 +1,14 @@
-//! Suggests another backup when a restore fails because the coordinators have lost some of the
-//! requested backup's data files (bundles).
+//! Suggests another backup when a restore fails because the coordinators lack a backup, or
+//! some of its data files (bundles).
 
 use std::time::Duration;
 
-use backup::store::BackupInfo;
+use backup::store::{BackupInfo, BackupSelector};
 use backup::text::escape::plain;
 use proto::v1::{self, ProofState};
 use proto_types::{BackupId, Code, LogTime, count};
 
+use crate::backup::BackupLocation;
 use crate::restore::RestoreContext;
 use crate::{Error, Result, Session, datetime};
 
@@ -23,6 +24,15 @@ pub(crate) async fn explain(
     failed: &BackupInfo,
     context: &RestoreContext<'_>,
 ) -> Error {
+    let is_by_time =
+        matches!(context.backup, BackupLocation::Fleet { selector: BackupSelector::At(_), .. });
+    // Nothing proves that a backup was pruned rather than hidden.
+    if error.code() == Code::Rollback && is_by_time {
+        return error.and_command(&format!(
+            "if retention has pruned that backup, run `{}`",
+            context.backup_command(&plain(&failed.id().to_string()))
+        ));
+    }
     if error.code() != Code::BundleNotFound {
         return error;
     }

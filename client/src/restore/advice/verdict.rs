@@ -30,9 +30,8 @@ pub(crate) async fn check(
                 count(carried.len() as u64, "item"),
                 titles(carried)
             );
-            let history = "run `strongroom history NAME` to see when an item was last read";
             Error::new(Code::Partial, message)
-                .with_remedy(advice.unwrap_or_else(|| history.to_owned()))
+                .with_remedy("check those items; `strongroom history NAME` lists their versions")
         }
         RestoreVerdict::Restored | RestoreVerdict::Previewed => return Ok(()),
         RestoreVerdict::SkippedTerminating { is_everything } => {

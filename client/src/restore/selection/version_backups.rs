@@ -23,11 +23,11 @@ use super::deleted::ChosenVersions;
 use super::deletion_caveats::{DeletionCaveat, DeletionsView};
 use super::request::patterns;
 use crate::Result;
+use crate::backup::find_backup;
 use crate::backup::items::targets::{
     is_deleted, is_server_target, object_name, pattern, target_of,
 };
 use crate::backup::readings::SourceAge;
-use crate::backup::{TrustView, find_backup};
 use crate::restore::{DeletionWindow, RestoreContext, origin};
 
 /// The chosen versions of a restore, ready to be planned.
@@ -64,7 +64,7 @@ pub(crate) async fn combine(
             opened = found.open(context.key, context.session).await?;
             if opened.signer() != base.signer() && opened.origin() != BundleOrigin::Proven {
                 origin::confirm(context, &mut opened)?;
-                TrustView::of(&opened).warn_of_problems(context.session.observer());
+                context.trust(&opened).warn_of_problems(context.session.observer());
             }
         }
         let can_combine = have_same_keys(opened.info(), base.info());

@@ -194,6 +194,21 @@ async fn one_request_restores_a_deleted_object_or_namespace() {
 }
 
 #[tests::second_tier]
+async fn request_names_another_version_across_a_gap() {
+    let Some(mut site) = Site::start("request_names_another_version_across_a_gap").await else {
+        return;
+    };
+    site.change("opt_in shop shop; set_value shop configmap web one").await;
+    site.agent.stop().await;
+    let at =
+        site.run("sleep 2; date -u +%FT%TZ; set_value shop configmap web two >&2; sleep 1").await;
+    site.agent.start().await;
+    site.change("true").await;
+    let status = site.request("shop", &json!({"at": at.trim(), "dryRun": true}), "DryRun").await;
+    assert_mentions(&status, &["configmap/web changed at an unknown time"]);
+}
+
+#[tests::second_tier]
 async fn request_deletes_no_excluded_object() {
     let crd = "---
 {apiVersion: apiextensions.k8s.io/v1, kind: CustomResourceDefinition, metadata: {name: certificaterequests.cert-manager.io},
