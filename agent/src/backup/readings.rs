@@ -1,4 +1,4 @@
-//! Decides what a backup records about when each source was read. Performs no I/O.
+//! Computes the reading time of each source in a backup. Performs no I/O.
 
 use bundle::{Completeness, SourceReading};
 use proto_types::LogTime;
@@ -37,7 +37,7 @@ fn earlier(source: &str, previous: Option<&PreviousBackup>) -> SourceReading {
     SourceReading { source: source.to_owned(), unread, ..SourceReading::default() }
 }
 
-/// Returns whether an unchanged statement can stand for these readings. On a manifest with readings,
+/// Returns whether an unchanged statement can replace these readings. On a manifest with readings,
 /// it says that every source that has not failed was read at `taken`, with the same parts unread.
 pub(super) fn allow_statement(
     surveys: &[SourceSurvey],

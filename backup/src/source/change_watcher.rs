@@ -29,7 +29,7 @@ pub trait ChangeWatcher: Any + Send + Sync {
     /// the source is known to have been as in the manifest `previous`, or zero.
     fn begin_reading(&self, previous: BundleId) -> LogTime;
 
-    /// Records that this manifest has what was read since [`Self::begin_reading`].
+    /// Records that this manifest has the items that were read since [`Self::begin_reading`].
     fn end_reading(&self, manifest: BundleId);
 
     /// Records that the last listing was committed in a backup.

@@ -119,7 +119,7 @@ impl<'t> Event<'t> {
 /// The result of a search for the state before a deletion.
 #[derive(Debug)]
 pub struct BeforeDeletion<'t> {
-    /// The backup to restore, unless the deletion began before all that can be used.
+    /// The backup to restore, unless the deletion began before every usable one.
     pub place: Option<usize>,
     pub event: Event<'t>,
     /// The index of the part of the selection that was deleted.

@@ -1,4 +1,4 @@
-//! When each source was read, and what is known about the time between two readings.
+//! The reading times of sources, and the gaps between them.
 
 use bundle::{Completeness, Item, ItemKind, SourceReading};
 use proto_types::LogTime;

@@ -46,7 +46,7 @@ pub(crate) fn measure(
     ] {
         let run_once = |binary: &StrongroomBinary, seconds: &mut Vec<f64>, peaks: &mut Vec<f64>| {
             let mut command = binary.command_behind(&time, &["-f", "%M", "-o", "peak"]);
-            // Neither binary may profit from what an earlier command cached.
+            // Neither binary may profit from the cache of an earlier command.
             command.current_dir(&directory).args(fleet.user_without_cache()?.get_args());
             command.args(arguments.split(' ')).args(["--cluster", &cluster, "--kek"]).arg(&kek);
             let finished = process::run(&mut command)?;

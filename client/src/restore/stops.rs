@@ -50,7 +50,7 @@ pub struct HeldBackup {
     pub command: String,
 }
 
-/// What the coordinators or the bucket know about the cluster, apart from its backups.
+/// The cluster's open losses, and the state of its agent.
 #[derive(Default)]
 pub(super) struct ClusterFacts {
     /// The findings for data that is still lost, or `None` if they cannot be listed.

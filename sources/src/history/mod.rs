@@ -22,7 +22,7 @@ pub use name_search::NameSearch;
 pub(crate) use render::CONTEXT_BYTES_MAX;
 use render::context_items;
 pub use render::{BackupComparison, ComparedBackup, DiffDetail, TEXT_BYTES_MAX, render_changes};
-pub use source_vault::{is_undecrypted, shows_decryption};
+pub use source_vault::is_undecrypted;
 
 /// The rules for a timeline with sources of any kind.
 pub static RULES: ItemRules = ItemRules {

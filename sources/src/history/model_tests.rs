@@ -39,7 +39,7 @@ const GAP: u64 = timeline::GAP_MILLIS_DEFAULT;
 const MINUTE: u64 = 60_000;
 /// The time from a change to the start of its backup.
 const DEBOUNCE: u64 = 10_000;
-/// The longest time from there to the commit. Only so much of a clock's error can be told from a slow backup.
+/// The longest time from there to the commit. A smaller clock error looks like a slow backup.
 const COMMIT: u64 = 3_000;
 
 type Values = [Option<u8>; PATHS.len()];
@@ -75,7 +75,7 @@ fn value_of(item: &Item) -> u8 {
     item.uid.try_into().unwrap()
 }
 
-/// What a backup really holds. Times are the coordinators'.
+/// The true content of a backup. Times are the coordinators'.
 #[derive(Clone, Default)]
 struct Truth {
     values: Values,
@@ -271,7 +271,7 @@ fn is_in_first_namespace(item: &Item) -> bool {
     NAMESPACES[0].contains(&index_of(item))
 }
 
-/// Checks what a backup says about a source, and returns the bases and reasons of restores by time.
+/// Checks a backup's claims about a source, and returns the bases and reasons of restores by time.
 fn check(history: &History, all: &ItemHistories<'_>, place: usize, source: usize) -> Vec<String> {
     let (timeline, (backup, truth)) = (all.timeline, &history.backups[place]);
     let (name, _, indexes) = &SOURCES[source];

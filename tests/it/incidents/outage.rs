@@ -31,7 +31,7 @@ async fn incident_long_coordinator_outage() {
 }
 
 async fn restore_two_days_ago(site: &Installation, to: &str) -> String {
-    // Nobody knows when the ledger was spoiled, so the user has to accept the older version.
+    // The time of the damage is unknown, so the user has to accept the older version.
     let command = format!("strongroom restore harbour --at '2d ago' --to {to}");
     assert_eq!(site.try_run(&command).await.exit, 2);
     site.run(&format!("{command} --allow-gap 3d")).await;

@@ -50,7 +50,7 @@ pub(crate) async fn other_backups(
         last.reverse();
         last.dedup_by_key(|it| &it.item.key);
         let mut events = lost.histories.events(last);
-        // Earlier deletions in a deleted namespace are not what the user is looking for.
+        // The deletion of a namespace takes precedence over earlier deletions in it.
         let has_namespace = events.first().is_some_and(|it| it.namespace.is_some());
         events.retain(|it| !has_namespace || it.namespace.is_some());
         let mut choices = context.event_choices(&timeline, &events, true);

@@ -50,17 +50,11 @@ pub(super) fn about(outline: &VaultOutline) -> String {
 }
 
 /// Returns whether the items of a source, in key order, are those of a Vault that the agent could not
-/// decrypt. Such a backup has the snapshot, but lists nothing inside it. It is enough to pass the items
-/// that [`shows_decryption`] selects.
+/// decrypt. Such a backup has the snapshot, but lists nothing inside it.
 pub fn is_undecrypted<'i>(mut items: impl Iterator<Item = &'i Item>) -> bool {
     let root = items.next().and_then(backup::items::records::record_summary);
     root.is_some_and(|about| about.starts_with(ROOT))
         && !items.any(|item| item.kind == ItemKind::Record)
-}
-
-/// Returns whether an item is a root record or the record of a mount.
-pub fn shows_decryption(item: &Item) -> bool {
-    item.kind == ItemKind::Record && item.key.path.last().is_none_or(|last| *last == b'/')
 }
 
 pub(super) fn secret_record(secret: &KvSecret) -> SnapshotEntryRecord {

@@ -316,7 +316,7 @@ impl Month {
         };
         let restored = restore(&["restore", CLUSTER_NAME, "--loss", loss.id.as_str()]).await;
         assert_eq!(restored, loss.lost, "loss {}", loss.id);
-        // A period also has the other deletions of the pruned backups, and omits what is back.
+        // A period also has the other deletions of the pruned backups, and omits the restored items.
         let words = loss.command.split(' ').skip(1).take_while(|it| *it != "--to-kubernetes");
         let advised = restore(&Vec::from_iter(words)).await;
         for (path, value) in &loss.lost {
