@@ -1,4 +1,4 @@
-//! Tests that docs/support.md names the versions that the tests install.
+//! Tests that docs/install.md names the versions that the tests install.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ fn versions_after<'a>(text: &'a str, prefix: &str) -> BTreeSet<&'a str> {
 
 #[test]
 fn support_page_lists_the_installed_versions() {
-    let (page, installer) = (read("docs/support.md"), read("tests/peers/install"));
+    let (page, installer) = (read("docs/install.md"), read("tests/peers/install"));
     let listed = |software: &str, evidence: &str| -> BTreeSet<&str> {
         let rows = page.lines().map(|line| line.split('|').map(str::trim).collect::<Vec<_>>());
         let rows = rows.filter(|row| row.len() > 3 && row[1] == software && row[3] == evidence);
