@@ -115,7 +115,7 @@ async fn certificates_expired_are_recovered_by_runbook() {
     let host = fleet.directory().join("runbook");
     std::fs::create_dir_all(&host).expect("a directory");
     Runbook::link_coordinator_dir(&host, &directory);
-    let mut page = Runbook::for_new_hosts(&host, "certificates-ended.md");
+    let mut page = Runbook::for_new_hosts(&host, "troubleshooting.md#certificates-have-expired");
     let user_dir = fleet.user_dir();
     let variables = [("OPERATOR", text(&user_dir)), ("NAME", "ann"), ("CLUSTER", "harbour")];
     page.run_in(&host, &variables).await;

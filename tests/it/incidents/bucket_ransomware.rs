@@ -2,8 +2,7 @@
 
 use proto_types::Code;
 use serde_json::Value;
-use tests::cli::runbook::blocks;
-use tests::host::binary::workspace;
+use tests::cli::runbook::{self, blocks};
 use tests::wait::until_true;
 use tests::{S3, skip, text};
 
@@ -22,8 +21,7 @@ async fn incident_ransomware_in_the_bucket() {
     let directory = tempfile::tempdir().expect("a directory");
     let Ok(s3) = S3::minio(directory.path()).map_err(|it| skip::skip(test, &it)) else { return };
     let Some(mut site) = Installation::prepare_with_kubernetes(test).await else { return };
-    let page = workspace().join("docs/operations").join("bucket-damaged.md");
-    let page = blocks(&std::fs::read_to_string(page).expect("the runbook"));
+    let page = blocks(&runbook::read("lost-coordinators.md#damaged-bucket"));
     let page: Vec<String> = page.iter().map(|block| block.text.trim().to_owned()).collect();
     let [restore, recover, recover_with_helm, finish] = &page[..] else { panic!("{page:?}") };
     let list = r#"strongroom backup list --from "$BUCKET_URL" --bucket-at "$TIME""#;

@@ -82,9 +82,9 @@ async fn invariant_r5_runbook_recovers_the_newer_backups() {
     let refused = Cli::without_user().run(&recover).await;
     refused.assert_refused("the others run", Code::Conflict, &["diverged"]);
 
-    // The runbook can only stop coordinators that its `systemctl` has started. Its later blocks are
-    // for a rollback of all disks.
-    let mut page = Runbook::open(&fleet, "disks-rolled-back.md", &fleet.addresses()).split(4);
+    // The runbook can only stop coordinators that its `systemctl` has started.
+    let mut page =
+        Runbook::open(&fleet, "lost-coordinators.md#diverged-histories", &fleet.addresses());
     for id in RESTORED {
         fleet.node_mut(id).stop().await;
         page.start(fleet.node(id)).await;

@@ -121,7 +121,10 @@ async fn operations_all_lost_runbook_works() {
     let key = fleet.directory().join("keys/recovery.key");
     let share = |number| fleet.directory().join(format!("keys/share-{number}-of-5.txt"));
     let [one, four, five] = [1, 4, 5].map(share);
-    let mut page = Runbook::for_new_hosts(&fleet.directory().join("runbook"), "all-lost.md");
+    let mut page = Runbook::for_new_hosts(
+        &fleet.directory().join("runbook"),
+        "lost-coordinators.md#recover-from-a-snapshot",
+    );
     let (ports, hosts) = (
         [Port::reserve(), Port::reserve()],
         ["new-1", "new-2"].map(|name| fleet.directory().join(name)),
@@ -153,15 +156,20 @@ async fn operations_all_lost_runbook_works() {
     assert!(restored.contains("generation 1") && restored.contains("none missing"), "{restored}");
     assert!(restored.contains("trusts CA number 0"), "{restored}");
 
-    let new = [("NEW", "coordinator-b"), ("NEW_ADDRESS", &*addresses[1])];
-    let printed = page.run_in(&hosts[0], &new).await;
+    let user_dir = Runbook::coordinator_of(&hosts[0]).join("operator");
+    let mut add = page.follow("coordinators.md#add-a-coordinator");
+    let new = [
+        ("STRONGROOM_USER_DIR", text(&user_dir)),
+        ("NEW", "coordinator-b"),
+        ("ADDRESS", &*addresses[1]),
+    ];
+    let printed = add.run_in(&hosts[0], &new).await;
     let token = printed
         .split_whitespace()
         .max_by_key(|word| word.len())
         .expect("the token is the longest word")
         .to_owned();
-    page.run_in(&hosts[1], &[("TOKEN", &token), ("ADDRESS", &addresses[1])]).await;
-    let user_dir = Runbook::coordinator_of(&hosts[0]).join("operator");
+    add.run_in(&hosts[1], &[("TOKEN", &token), ("ADDRESS", &addresses[1])]).await;
     until_true("the new coordinator answers", async || {
         let nodes = Cli::with_user_dir(&user_dir).json(&["node", "list"]).await["nodes"].take();
         nodes.as_array().expect("nodes").iter().filter(|it| it["reachable"] == true).count() == 2

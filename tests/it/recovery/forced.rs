@@ -49,7 +49,7 @@ async fn recover_from_one_node_excludes_the_lost_nodes() {
     // Their disks are kept, because they are restarted later.
     let refused = Cli::without_user().run(&force).await;
     refused.assert_refused("no terminal", Code::InvalidArgument, &["--yes-i-lost-the-others"]);
-    let mut page = Runbook::open(&fleet, "majority-lost.md", &[fleet.address(1)]);
+    let mut page = Runbook::open(&fleet, "lost-coordinators.md#quorum-loss", &[fleet.address(1)]);
     page.start(fleet.node(1)).await;
     page.run_on(fleet.node(1), &[]).await;
     let output = page.run(&[]).await;

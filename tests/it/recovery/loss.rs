@@ -114,7 +114,10 @@ async fn operations_fleet_is_restored_from_the_bucket_alone() {
     std::fs::rename(fleet.user_dir(), &user_dir).expect("moved");
     std::fs::remove_dir_all(fleet.hosts[0].directory()).expect("the host is gone");
 
-    let mut page = Runbook::for_new_hosts(&fleet.directory().join("runbook"), "bucket-left.md");
+    let mut page = Runbook::for_new_hosts(
+        &fleet.directory().join("runbook"),
+        "lost-coordinators.md#recover-from-the-bucket",
+    );
     let (port, host) = (Port::reserve(), fleet.directory().join("new"));
     let (address, [one, two, three]) = (port.address(), shares(&fleet));
     let (url, credentials) = (s3.url("bundles"), s3.variables());
@@ -193,9 +196,10 @@ async fn operations_both_histories_are_recovered_after_a_total_rollback() {
     })
     .await;
 
-    let mut page = Runbook::for_new_hosts(&root.join("runbook"), "disks-rolled-back.md");
-    // The first blocks are for a rollback of some disks.
-    page.split(4);
+    let mut page = Runbook::for_new_hosts(
+        &root.join("runbook"),
+        "lost-coordinators.md#all-disks-were-rolled-back",
+    );
     let (host, user_dir) = (root.join("host"), fleet.user_dir());
     Runbook::link_coordinator_dir(&host, fleet.hosts[0].directory());
     let (snapshot, old) = (root.join("saved.snapshot"), root.join("old"));
@@ -267,10 +271,13 @@ async fn operations_fleet_recovers_from_disk_and_quorum_loss() {
 
     fleet.hosts[2].kill();
     std::fs::remove_dir_all(fleet.hosts[2].directory()).expect("the disk is lost");
-    let mut page = Runbook::for_new_hosts(&root.join("one-disk"), "one-disk-lost.md");
+    let mut page =
+        Runbook::for_new_hosts(&root.join("one-disk"), "coordinators.md#replace-a-coordinator");
     let lost = fleet.hosts[2].name().to_owned();
     let variables = [("STRONGROOM_USER_DIR", text(&user_dir)), ("LOST", &*lost)];
     page.run_in(&root.join("desk"), &variables).await;
+    page.finish();
+    let mut page = page.follow("coordinators.md#add-a-coordinator");
     joins(&mut page, "four", &addresses[0], 3).await;
     let seen = page.run_in(&root.join("desk"), &variables).await;
     assert!(seen.contains("four") && seen.contains("no findings"), "{seen}");
@@ -283,12 +290,13 @@ async fn operations_fleet_recovers_from_disk_and_quorum_loss() {
     fleet.hosts[0].kill();
     let (left, name) = (root.join("left"), fleet.hosts[0].name().to_owned());
     Runbook::link_coordinator_dir(&left, fleet.hosts[0].directory());
-    let mut page = Runbook::for_new_hosts(&root.join("majority"), "majority-lost.md");
+    let mut page =
+        Runbook::for_new_hosts(&root.join("majority"), "lost-coordinators.md#quorum-loss");
     let variables = [("STRONGROOM_USER_DIR", text(&user_dir)), ("NODE", &*name)];
     page.run_in(&left, &variables).await;
     let output = page.run_in(&left, &variables).await;
     assert!(output.contains("recovered-by-force") && output.contains("harbour@2"), "{output}");
-    let mut twice = page.split(2);
+    let mut twice = page.follow("coordinators.md#add-a-coordinator").split(2);
     for (name, address) in ["five", "six"].into_iter().zip(&addresses[1..]) {
         joins(&mut twice, name, address, 2).await;
         twice.rewind();
@@ -323,7 +331,10 @@ async fn operations_lost_cluster_is_restored_and_resumes_backups() {
         std::fs::remove_dir_all(directory).expect("the cluster is gone");
     }
 
-    let mut page = Runbook::for_new_hosts(&fleet.directory().join("runbook"), "machine-lost.md");
+    let mut page = Runbook::for_new_hosts(
+        &fleet.directory().join("runbook"),
+        "start-machines.md#restore-a-lost-machine",
+    );
     let host = fleet.directory().join("new-machine");
     let at = |name: &str| fleet.directory().join(name);
     let [export, target, keys, agent_dir] =
@@ -381,7 +392,10 @@ async fn operations_export_and_shares_suffice_for_recovery() {
     std::fs::remove_file(fleet.directory().join("keys/recovery.key")).expect("removed");
     std::fs::remove_file(fleet.directory().join("keys/recovery.pub")).expect("removed");
 
-    let mut page = Runbook::for_new_hosts(&fleet.directory().join("runbook"), "only-an-export.md");
+    let mut page = Runbook::for_new_hosts(
+        &fleet.directory().join("runbook"),
+        "lost-coordinators.md#start-again-from-an-export",
+    );
     let (port, host) = (Port::reserve(), fleet.directory().join("new"));
     let at = |name: &str| fleet.directory().join(name);
     let [target, keys, agent_dir] = ["target", "new-keys", "new-agent"].map(at);

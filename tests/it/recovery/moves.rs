@@ -43,7 +43,7 @@ async fn operations_node_moves_without_failed_writes() {
         harbour
     });
     let stays: Vec<String> = Fleet::others(leader).iter().map(|id| fleet.address(*id)).collect();
-    let mut page = Runbook::open(&fleet, "node-moves.md", &stays);
+    let mut page = Runbook::open(&fleet, "coordinators.md#move-one-coordinator", &stays);
     // The leader is the node that moves. It transfers leadership first.
     fleet.node_mut(leader).stop().await;
     page.start(fleet.node(leader)).await;
@@ -107,7 +107,7 @@ async fn operations_filling_disk_is_forecast_and_replaced() {
     assert!(fleet.node_mut(1).stop().await.success());
     let data = fleet.node(1).data().to_owned();
     write_filling_disk_samples(&data);
-    let mut page = Runbook::open(&fleet, "disk-full.md", &fleet.addresses());
+    let mut page = Runbook::open(&fleet, "troubleshooting.md#a-disk-is-full", &fleet.addresses());
     page.start(fleet.node(1)).await;
     let output = async |fleet: &Fleet| {
         let found = fleet.status(2).await.findings.into_iter();
@@ -155,7 +155,7 @@ async fn operations_all_coordinators_move_to_new_addresses() {
         harbour.backup(&fleet.address(1), &[TestFileContent::file("a", &noise(100_000, 7))]).await;
     let old = fleet.addresses();
     fleet.stop_all().await;
-    let mut page = Runbook::open(&fleet, "fleet-moves.md", &old);
+    let mut page = Runbook::open(&fleet, "coordinators.md#move-all-coordinators", &old);
     for id in tests::fleet::NODES {
         page.start(fleet.node(id)).await;
     }

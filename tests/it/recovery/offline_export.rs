@@ -74,7 +74,7 @@ async fn invariant_a1_one_data_directory_restores_its_backups() {
         ("SHARE_2", text(&two)),
         ("SHARE_3", text(&three)),
     ];
-    let mut page = Runbook::open(&fleet, "one-directory-left.md", &[]);
+    let mut page = Runbook::open(&fleet, "lost-coordinators.md#restore-from-a-data-directory", &[]);
     let output = page.run_on(fleet.node(2), &variables).await;
     assert!(output.contains("exported harbour@2"), "{output}");
     assert!(output.contains("freshness: unverified"), "{output}");

@@ -29,7 +29,15 @@ fn operations_every_runbook_has_a_test() {
     ]
     .map(source)
     .concat();
-    let index = std::fs::read_to_string(directory.join("README.md")).expect("an index");
+    for name in ["coordinators.md", "lost-coordinators.md", "troubleshooting.md"] {
+        let path = tests::host::binary::workspace().join("docs").join(name);
+        let page = std::fs::read_to_string(path).expect("a page can be read");
+        for section in page.split("\n## ").skip(1).filter(|it| it.contains("\n```sh\n")) {
+            let heading = section.lines().next().expect("a heading");
+            let runbook = format!("{name}#{}", heading.to_lowercase().replace(' ', "-"));
+            assert!(tests.contains(&format!("\"{runbook}\"")), "{runbook} is followed by no test");
+        }
+    }
     let has_commands = |name: &str| {
         let page = std::fs::read_to_string(directory.join(name));
         page.expect("a page can be read").lines().any(|line| line == "```sh")
@@ -40,7 +48,6 @@ fn operations_every_runbook_has_a_test() {
         if !has_commands(&name) {
             continue;
         }
-        assert!(index.contains(&format!("({name})")), "{name} is not in the index");
         assert!(tests.contains(&format!("\"{name}\"")), "{name} is followed by no test");
     }
 }

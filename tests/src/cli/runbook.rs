@@ -1,4 +1,4 @@
-//! Executes a runbook from `docs/operations/` verbatim. Its command blocks run in order, in bash,
+//! Executes a runbook from the manual verbatim. Its command blocks run in order, in bash,
 //! on the host that the test chooses. The test itself performs the steps that the page describes in
 //! prose.
 //!
@@ -81,14 +81,13 @@ pub struct RunbookBlock {
 }
 
 impl Runbook {
-    /// Opens a page in `docs/operations/`, with an admin's `operator.toml` for these coordinators.
+    /// Opens a runbook (see [`read`]), with an admin's `operator.toml` for these coordinators.
     /// Panics if the page has no blocks or an unterminated one.
     pub fn open(fleet: &Fleet, page: &str, addresses: &[String]) -> Self {
-        let path = workspace().join("docs/operations").join(page);
-        let text = std::fs::read_to_string(&path)
-            .unwrap_or_else(|error| panic!("cannot read {}: {error}", path.display()));
+        let text = read(page);
         // Tests that share a fleet may run the same page.
-        let directory = tempfile::tempdir_in(fleet.scratch(&format!("runbook-{page}")));
+        let name = page.split('#').next().unwrap_or(page);
+        let directory = tempfile::tempdir_in(fleet.scratch(&format!("runbook-{name}")));
         let directory = directory.expect("a directory can be made").keep();
         let user_dir = directory.join("operator");
         let admin = fleet.user(proto::identity::Role::Admin);
@@ -108,9 +107,7 @@ impl Runbook {
 
     /// Opens a page that sets up its own hosts. Panics like [`Runbook::open`].
     pub fn for_new_hosts(directory: &Path, page: &str) -> Self {
-        let path = workspace().join("docs/operations").join(page);
-        let text = std::fs::read_to_string(&path)
-            .unwrap_or_else(|error| panic!("cannot read {}: {error}", path.display()));
+        let text = read(page);
         let bin = directory.join("bin");
         std::fs::create_dir_all(&bin).expect("a directory can be made");
         install_tools(&bin);
@@ -241,6 +238,19 @@ impl Runbook {
         }
     }
 
+    /// Opens another runbook that this one links to, with the same user.
+    pub fn follow(&self, page: &str) -> Self {
+        let blocks = blocks(&read(page));
+        Self {
+            page: page.to_owned(),
+            all: blocks.clone(),
+            blocks,
+            bin: self.bin.clone(),
+            user_dir: self.user_dir.clone(),
+            hosts: Vec::new(),
+        }
+    }
+
     /// Asserts that all blocks have run, and restarts from the first.
     pub fn rewind(&mut self) {
         self.finish();
@@ -272,12 +282,37 @@ pub(crate) fn units() -> PathBuf {
     workspace().join("deploy/systemd")
 }
 
-/// Returns the path on the coordinator's host that the runbook index documents for a variable.
+/// Returns the text of a runbook. `PAGE.md` is a page in `docs/operations/`. `PAGE.md#anchor` is a
+/// `##` section of a page in `docs/`, after blank lines that preserve its line numbers. Panics if
+/// the page or the section does not exist.
+pub fn read(page: &str) -> String {
+    let text_of = |directory: &str, file: &str| {
+        let path = workspace().join(directory).join(file);
+        std::fs::read_to_string(&path)
+            .unwrap_or_else(|error| panic!("cannot read {}: {error}", path.display()))
+    };
+    let Some((file, anchor)) = page.split_once('#') else {
+        return text_of("docs/operations", page);
+    };
+    let (mut section, mut is_inside) = (String::new(), false);
+    for line in text_of("docs", file).lines() {
+        if let Some(heading) = line.strip_prefix("## ") {
+            is_inside = heading.to_lowercase().replace(' ', "-") == anchor;
+        }
+        if is_inside {
+            section.push_str(line);
+        }
+        section.push('\n');
+    }
+    assert!(!section.trim().is_empty(), "{page} does not exist");
+    section
+}
+
+/// Returns the path on the coordinator's host that the runbooks document for a variable.
 fn documented_path(variable: &str) -> String {
-    let index = workspace().join("docs/operations/README.md");
-    let text = std::fs::read_to_string(index).expect("the index can be read");
+    let text = read("lost-coordinators.md#before-you-begin");
     let row = text.lines().find(|line| line.starts_with(&format!("| `{variable}` |")));
-    let row = row.unwrap_or_else(|| panic!("the index does not say what {variable} is"));
+    let row = row.unwrap_or_else(|| panic!("the page does not say what {variable} is"));
     let path = row.split('`').find(|part| part.starts_with('/'));
     path.unwrap_or_else(|| panic!("{row}: no path")).to_owned()
 }

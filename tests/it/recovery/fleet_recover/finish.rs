@@ -3,9 +3,8 @@
 use proto_types::Code;
 use serde_json::{Value, json};
 use tests::cli::dialog::Dialog;
-use tests::cli::runbook::blocks;
+use tests::cli::runbook::{self, blocks};
 use tests::faults::crash_points::copy_tree;
-use tests::host::binary::workspace;
 use tests::wait::until_true;
 use tests::{Cli, text};
 
@@ -122,8 +121,7 @@ impl BucketFleet {
 
     /// Starts the runbook's command in a terminal.
     fn finish(&self, flags: &str) -> Dialog {
-        let page = workspace().join("docs/operations").join("finish.md");
-        let page = blocks(&std::fs::read_to_string(page).unwrap());
+        let page = blocks(&runbook::read("lost-coordinators.md#finish-the-recovery"));
         let command = format!("{} {flags}", page[0].text);
         Dialog::start(&self.admin.table_command(&words(&command)[1..]))
     }
