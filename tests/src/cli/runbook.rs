@@ -118,6 +118,18 @@ impl Runbook {
         Self { page, all, blocks, bin, user_dir, hosts: Vec::new() }
     }
 
+    /// Opens some sections of a page in `docs/`, without a login. Panics like [`section_blocks`].
+    pub fn for_sections(directory: &Path, page: &str, headings: &[&str]) -> Self {
+        let (bin, user_dir) = (directory.join("bin"), directory.join("operator"));
+        std::fs::create_dir_all(&bin).expect("a directory can be made");
+        std::fs::create_dir_all(&user_dir).expect("a directory can be made");
+        install_tools(&bin);
+        let blocks: VecDeque<RunbookBlock> =
+            headings.iter().flat_map(|heading| section_blocks(page, heading)).collect();
+        let (page, all) = (page.to_owned(), blocks.clone());
+        Self { page, all, blocks, bin, user_dir, hosts: Vec::new() }
+    }
+
     /// Runs the next block on a host that is only a directory, which holds its `systemctl` state
     /// and files. Panics if a command fails.
     pub async fn run_in(&mut self, host: &Path, variables: &[(&str, &str)]) -> String {
@@ -334,6 +346,22 @@ pub(crate) fn kill(host: &Path) {
         wait_for_all_threads(pid);
         let _ = std::fs::remove_file(host.join("pid"));
     }
+}
+
+/// Returns the `sh` blocks under a second-level heading of a page in `docs/`. Panics if there are
+/// none.
+pub fn section_blocks(page: &str, heading: &str) -> VecDeque<RunbookBlock> {
+    let text = std::fs::read_to_string(workspace().join("docs").join(page)).expect("a page");
+    let (before, rest) = text
+        .split_once(&format!("\n## {heading}\n"))
+        .unwrap_or_else(|| panic!("{page} has no section {heading:?}"));
+    let mut found = blocks(rest.split("\n## ").next().unwrap_or_default());
+    assert!(!found.is_empty(), "{page} has no block of commands in {heading:?}");
+    let heading_line = before.matches('\n').count() + 2;
+    for block in &mut found {
+        block.line += heading_line;
+    }
+    found
 }
 
 /// Returns the fenced `sh` blocks in order.
