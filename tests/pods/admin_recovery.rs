@@ -6,7 +6,7 @@ use client::keyring::recovery::ProvidedShare;
 use proto_types::env::{Clock, SystemClock};
 use proto_types::{AdminAdmission, Code, LogTime};
 use serde_json::{Value, json};
-use tests::cli::runbook::blocks;
+use tests::cli::runbook::section_blocks;
 
 use crate::fleet::{CLUSTER, items, text};
 use crate::scenario::Scenario;
@@ -99,7 +99,7 @@ fn shares_get_a_sole_admin_back_in() {
     scenario.run(recommended(&recovered.stderr, "strongroom finding clear"));
 
     // The laptop is lost.
-    let page = blocks(include_str!("../../docs/operations/admins-lost.md"));
+    let page = section_blocks("users.md", "Recover admin access");
     let follow = |step: usize| {
         let variables = "export STRONGROOM_USER_DIR=new NAMESPACE=strongroom ADMIN=admin-2";
         scenario

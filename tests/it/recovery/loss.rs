@@ -461,7 +461,8 @@ async fn operations_shares_recover_lost_admin_access() {
     );
     assert!(!new.join("operator.toml").exists());
 
-    let mut page = Runbook::for_new_hosts(&fleet.directory().join("runbook"), "admins-lost.md");
+    let runbook = fleet.directory().join("runbook");
+    let mut page = Runbook::for_sections(&runbook, "users.md", &["Recover admin access"]);
     // The tests with pods run the steps for Helm.
     drop(page.split(3));
     let variables = [
