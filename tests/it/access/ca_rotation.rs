@@ -77,7 +77,7 @@ async fn authority_rotation_keeps_backups_and_locks_out_thief() {
 
     let host = fleet.directory().join("runbook");
     std::fs::create_dir_all(&host).expect("a directory");
-    let mut page = Runbook::for_new_hosts(&host, "authority.md");
+    let mut page = Runbook::for_sections(&host, "keys.md", &["Rotate the CA"]);
     let (user_dir, keys) = (fleet.user_dir(), fleet.directory().join("keys"));
     let shares: Vec<PathBuf> = (1..=3).map(|n| keys.join(format!("share-{n}-of-5.txt"))).collect();
     let variables = [

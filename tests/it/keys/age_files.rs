@@ -1,5 +1,5 @@
 //! Tests shares and personal keys that are encrypted with age against the real `age`, and runs the
-//! commands of `docs/encrypted-shares.md`.
+//! commands of `docs/keys.md`.
 
 use std::ffi::OsString;
 use std::os::unix::fs::symlink;
@@ -9,7 +9,7 @@ use std::process::Command;
 use proto::identity::Role;
 use proto_types::Code;
 use serde_json::json;
-use tests::cli::runbook::blocks;
+use tests::cli::runbook::section_blocks;
 use tests::cli::{CliOutput, clear_inherited_env};
 use tests::host::binary::{strongroom, workspace};
 use tests::host::ports::Port;
@@ -95,8 +95,8 @@ impl Workstation {
 }
 
 fn page_blocks() -> [String; 6] {
-    let page = std::fs::read_to_string(workspace().join("docs/encrypted-shares.md")).unwrap();
-    let all: Vec<String> = blocks(&page).into_iter().map(|block| block.text).collect();
+    let blocks = section_blocks("keys.md", "Encrypt the shares");
+    let all: Vec<String> = blocks.into_iter().map(|block| block.text).collect();
     all.try_into().expect("the page has the blocks that the tests run")
 }
 

@@ -218,7 +218,8 @@ async fn operations_recovery_key_runbook_works() {
     let export = fleet.scratch("export").join("harbour-1.srx");
     agent.cli.json(&["backup", "export", "--backup", "harbour@1", "--out", text(&export)]).await;
 
-    let mut page = Runbook::open(&fleet, "recovery-key.md", &[]);
+    let sections = ["Create the recovery key", "Check the shares", "Manage cluster keys"];
+    let mut page = Runbook::for_sections(&fleet.scratch("runbook"), "keys.md", &sections);
     let new = fleet.scratch("new").join("keys");
     let made = page.run(&[("KEYS", text(&new))]).await;
     assert!(made.contains("any 3 of them reconstruct the key"), "{made}");
