@@ -1,4 +1,4 @@
-//! Follows docs/gitops.md with Flux's real source, kustomize and Helm controllers, which run as pods
+//! Follows docs/helm.md#gitops with Flux's real source, kustomize and Helm controllers, which run as pods
 //! and manage themselves, strongroom and an application from a Git repository.
 //!
 //! Run them with `tests/peers/install flux` and `tests/prove gitops`.
@@ -26,11 +26,11 @@ kubectl delete -f git/cluster/flux-system/crds.yaml
 kubectl delete clusterrolebinding flux
 kubectl get crd -o name | grep strongroom | xargs kubectl delete"#;
 
-/// Returns the YAML blocks of docs/gitops.md: the HelmReleases, and the Kustomization for requests.
+/// Returns the YAML blocks of the GitOps guide: the HelmReleases, and the Kustomization for requests.
 fn documented_manifests() -> [String; 2] {
-    let page = std::fs::read_to_string(workspace().join("docs/gitops.md")).expect("a page");
+    let page = tests::cli::runbook::read("helm.md#gitops");
     let blocks = page.split("```yaml\n").skip(1).filter_map(|rest| rest.split("```").next());
-    Vec::from_iter(blocks.map(str::to_owned)).try_into().expect("the page has two YAML blocks")
+    Vec::from_iter(blocks.map(str::to_owned)).try_into().expect("the guide has two YAML blocks")
 }
 
 /// The servers outside the cluster. They use its network, and their data outlives it.

@@ -5,8 +5,7 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 use tests::Cli;
-use tests::cli::runbook::blocks;
-use tests::host::binary::workspace;
+use tests::cli::runbook::{self, blocks};
 use tests::servers::peers;
 
 use super::{Site, condition, overwrite, with};
@@ -19,7 +18,7 @@ async fn argocd_health_follows_the_phase_of_requests() {
         return;
     };
     let Some(site) = Site::start(test).await else { return };
-    let page = std::fs::read_to_string(workspace().join("docs/gitops.md")).unwrap();
+    let page = runbook::read("helm.md#gitops");
     let backup = site.change(&format!(
         "install_chart; opt_in shop shop; kubectl -n shop create configmap web; kubectl -n shop create configmap other
          ln -s $DEPLOY deploy; kubectl create namespace argocd
