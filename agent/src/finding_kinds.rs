@@ -6,7 +6,7 @@ proto_types::finding_kinds! {
     /// backups are unaffected.
     AGENT_DISK_FULL = "agent-disk-full", Critical, ByItself,
         "free space on the disk that holds the agent's state_dir, or move state_dir to a larger \
-         disk. The finding clears automatically. See docs/operations/disk-full.md";
+         disk. The finding clears automatically. See docs/troubleshooting.md#a-disk-is-full";
     /// An agent's `agent.toml` has changed, but cannot be applied. It is invalid, names an unusable
     /// file or address, or changes a setting that needs a restart. The agent keeps running with its previous
     /// configuration, and may fail to start with the new one.
@@ -33,14 +33,14 @@ proto_types::finding_kinds! {
     BACKUP_DISPUTED = "point-disputed", Critical, ByPerson,
         "edit operator.toml to keep only one address, and run `strongroom backup list`. Repeat \
          for each coordinator and compare the results. If one is compromised, see \
-         docs/operations/authority.md. Then run `strongroom finding clear`";
+         docs/keys.md#rotate-the-ca. Then run `strongroom finding clear`";
     /// The coordinators' access log lacks changes that a cluster's agent has applied, so the agent
     /// rejects it. This is expected after you restore the coordinators to an older state. Backups
     /// continue, but the agent applies no new grants or revocations.
     ACCESS_LOG_REJECTED = "access-log-rejected", Warning, ByItself,
         "note the grants in `strongroom access list`, start a new log with `strongroom access init \
          --reset --shares`, and grant access again to the users who should have it. If you did not \
-         restore the coordinators, they may be compromised; see docs/operations/authority.md";
+         restore the coordinators, they may be compromised; see docs/keys.md#rotate-the-ca";
     /// A cluster's latest complete backup is older than the agent's `stale_after_hours` (two days by
     /// default). Newer backups may exist, but each is incomplete or covers only some sources.
     BACKUPS_TOO_OLD = "points-too-old", Warning, ByItself,

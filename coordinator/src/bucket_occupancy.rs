@@ -137,9 +137,11 @@ fn recovery_advice(
             "docs/helm.md#restoring-a-snapshot",
             "the Helm values bucket.url and snapshots.to",
         ),
-        Installation::Machines(file) => {
-            (file, "docs/operations/all-lost.md", "bucket.url and snapshots.to")
-        }
+        Installation::Machines(file) => (
+            file,
+            "docs/lost-coordinators.md#recover-from-a-snapshot",
+            "bucket.url and snapshots.to",
+        ),
     };
     let fetch = "strongroom snapshot fetch fleet.snapshot --config";
     let only_snapshots = locations.snapshots.as_ref().filter(|_| !occupant.is_bucket);
@@ -161,7 +163,7 @@ fn recovery_advice(
         (None, _, Installation::Machines(_)) => format!(
             "To recover it, export the bucket's credentials and endpoint, and run `strongroom fleet \
              recover --from {}{} --dir DIR --listen HOST:PORT --shares` with a new directory \
-             (docs/operations/bucket-left.md)",
+             (docs/lost-coordinators.md#recover-from-the-bucket)",
             occupant.url,
             file.map(|file| format!(" --settings {}", file.display())).unwrap_or_default()
         ),

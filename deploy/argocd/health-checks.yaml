@@ -1,4 +1,4 @@
-# Argo CD health checks for restore requests, as a patch for the ConfigMap argocd-cm. See docs/gitops.md.
+# Argo CD health checks for restore requests, as a patch for the ConfigMap argocd-cm. See docs/helm.md#gitops.
 # Do not apply it as a whole ConfigMap, which would remove Argo CD's other settings.
 apiVersion: v1
 kind: ConfigMap

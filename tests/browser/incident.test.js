@@ -85,7 +85,7 @@ await scenario(async () => {
   await reads.first().waitFor();
   await routine.first().waitFor();
 
-  await tab.go("/runbooks/README");
+  await tab.go("/runbooks/lost-coordinators");
   await tab.press("Full disks");
   await tab.see("df -i", "pre");
   await tab.audit("runbook");

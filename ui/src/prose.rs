@@ -46,7 +46,7 @@ pub(crate) fn spans(message: &str, cluster: Option<&str>) -> Vec<ProseSpan> {
 fn push_word(spans: &mut Vec<ProseSpan>, word: &str, cluster: Option<&str>) {
     let name = word.trim_end_matches([' ', '.', ',', ';', ':', ')']);
     let is_backup = name.parse::<BackupId>().is_ok_and(|id| Some(id.cluster.as_str()) == cluster);
-    let link = match name.strip_prefix("docs/operations/").and_then(runbooks::link) {
+    let link = match name.strip_prefix("docs/").and_then(runbooks::link) {
         None if is_backup => Some((name.to_owned(), format!("/backups/{name}"))),
         link => link.map(|(title, url)| (title.to_owned(), url)),
     };
@@ -81,7 +81,7 @@ mod tests {
     #[test]
     fn commands_backups_and_runbooks_become_links() {
         let message = "held: a@3, b@4; run `strongroom drill --cluster a` or `df -i`; see \
-                       docs/operations/disk-full.md.";
+                       docs/troubleshooting.md#a-disk-is-full.";
         let describe = |span: ProseSpan| match span.url {
             Some(url) => format!("[{}]({url})", span.text),
             None if span.is_code => format!("`{}`", span.text),
@@ -90,7 +90,7 @@ mod tests {
         assert_eq!(
             spans(message, Some("a")).into_iter().map(describe).collect::<String>(),
             "held: [a@3](/backups/a@3), b@4; use [Run drill](/clusters/a) or `df -i`; see \
-             [Freeing disk space](/runbooks/disk-full)."
+             [A disk is full](/runbooks/troubleshooting#a-disk-is-full)."
         );
     }
 }

@@ -6,50 +6,48 @@ use pulldown_cmark::{Event, HeadingLevel, Options, Parser, Tag};
 use crate::text::TextEscaper;
 
 macro_rules! runbooks {
-    ($($name:literal),* $(,)?) => {
-        &[$(($name, include_str!(concat!("../../docs/operations/", $name, ".md")))),*]
+    ($($path:literal),* $(,)?) => {
+        &[$(($path, include_str!(concat!("../../docs/", $path, ".md")))),*]
     };
 }
 
-/// The name and the Markdown text of each runbook.
+/// The path and the Markdown text of each page that has runbooks.
 const RUNBOOKS: &[(&str, &str)] = runbooks![
-    "README",
-    "admins-lost",
-    "alerts",
-    "all-lost",
-    "authority",
-    "bucket-damaged",
-    "bucket-left",
-    "certificates-ended",
-    "cluster-lost",
-    "consul-lost",
-    "disk-full",
-    "disks-rolled-back",
-    "finish",
-    "fleet-moves",
-    "machine-lost",
-    "majority-lost",
-    "neuvector-lost",
-    "node-moves",
-    "one-directory-left",
-    "one-disk-lost",
-    "only-an-export",
-    "recovery-key",
-    "store-secret",
-    "upgrade",
-    "vault-lost",
+    "coordinators",
+    "keys",
+    "lost-coordinators",
+    "start-machines",
+    "troubleshooting",
+    "users",
+    "operations/alerts",
+    "operations/cluster-lost",
+    "operations/consul-lost",
+    "operations/neuvector-lost",
+    "operations/upgrade",
+    "operations/vault-lost",
 ];
 
-/// Returns the title and the remaining text of a runbook.
-pub(crate) fn find(name: &str) -> Option<(&'static str, &'static str)> {
-    let (_, markdown) = RUNBOOKS.iter().find(|it| it.0 == name)?;
-    markdown.strip_prefix("# ")?.split_once('\n')
+/// Returns the path, the title and the remaining text of a page.
+pub(crate) fn find(name: &str) -> Option<(&'static str, &'static str, &'static str)> {
+    let (path, markdown) = RUNBOOKS.iter().find(|it| it.0.rsplit('/').next() == Some(name))?;
+    let (title, text) = markdown.strip_prefix("# ")?.split_once('\n')?;
+    Some((path, title, text))
 }
 
-/// Returns the title and the URL of the runbook in a file of `docs/operations`.
-pub(crate) fn link(file: &str) -> Option<(&'static str, String)> {
-    let name = file.split('#').next()?.strip_suffix(".md")?;
-    Some((find(name)?.0, format!("/runbooks/{name}")))
+/// Returns the title and the URL of a page, or of the section that the path names.
+pub(crate) fn link(path: &str) -> Option<(&'static str, String)> {
+    let (file, section) = path.split_at(path.find('#').unwrap_or(path.len()));
+    let name = file.rsplit('/').next()?.strip_suffix(".md")?;
+    let (_, title, text) = find(name)?;
+    let mut headings = text.lines().filter(|it| it.starts_with("##"));
+    let heading = headings.find(|it| section.strip_prefix('#') == Some(&anchor(it)));
+    let title = heading.map_or(title, |it| it.trim_start_matches(['#', ' ']));
+    Some((title, format!("/runbooks/{name}{}", escaped(section))))
+}
+
+fn anchor(heading: &str) -> String {
+    let text = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+    text.replace(|it: char| !it.is_alphanumeric() && !"-_".contains(it), "")
 }
 
 fn escaped(text: &str) -> String {
@@ -62,10 +60,10 @@ fn escaped(text: &str) -> String {
 /// Converts Markdown to HTML. Raw HTML is dropped, and links to other pages of the manual become text.
 pub(crate) fn render(markdown: &str) -> String {
     let (mut html, mut open) = (String::new(), Vec::<&str>::new());
-    for event in Parser::new_ext(markdown, Options::ENABLE_TABLES) {
+    for (event, range) in Parser::new_ext(markdown, Options::ENABLE_TABLES).into_offset_iter() {
         match event {
             Event::Start(tag) => {
-                let (element, attributes) = element(&tag, open.last().copied());
+                let (element, attributes) = element(&tag, &markdown[range], open.last().copied());
                 html += &format!("<{element}{attributes}>");
                 open.push(element);
             }
@@ -80,8 +78,11 @@ pub(crate) fn render(markdown: &str) -> String {
 }
 
 /// Returns the name and the attributes of the element for a tag.
-fn element(tag: &Tag<'_>, parent: Option<&str>) -> (&'static str, String) {
+fn element(tag: &Tag<'_>, source: &str, parent: Option<&str>) -> (&'static str, String) {
     let name = match tag {
+        Tag::Link { dest_url, .. } if dest_url.starts_with('#') => {
+            return ("a", format!(" href=\"{}\"", escaped(dest_url)));
+        }
         Tag::Link { dest_url, .. } => match link(dest_url) {
             Some((_, url)) => return ("a", format!(" href=\"{url}\"")),
             None => "span",
@@ -91,8 +92,10 @@ fn element(tag: &Tag<'_>, parent: Option<&str>) -> (&'static str, String) {
         Tag::List(None) => "ul",
         Tag::Item => "li",
         Tag::Paragraph => "p",
-        Tag::Heading { level: HeadingLevel::H1 | HeadingLevel::H2, .. } => "h2",
-        Tag::Heading { .. } => "h3",
+        Tag::Heading { level, .. } => {
+            let name = if *level <= HeadingLevel::H2 { "h2" } else { "h3" };
+            return (name, format!(" id=\"{}\"", anchor(source)));
+        }
         Tag::Strong => "strong",
         Tag::Emphasis => "em",
         Tag::Table(_) => "table",
@@ -116,5 +119,14 @@ mod tests {
             let file = entry.unwrap().file_name().into_string().unwrap();
             assert!(link(&file).is_some(), "add {file} to RUNBOOKS");
         }
+    }
+
+    #[test]
+    fn links_lead_to_sections() {
+        let html =
+            render("[a](#b) [c](../keys.md#rotate-the-ca) [d](sdk.md)\n\n## An agent's `key`\n");
+        let expected = "<p><a href=\"#b\">a</a> <a href=\"/runbooks/keys#rotate-the-ca\">c</a> <span>d</span></p>\
+                        <h2 id=\"an-agents-key\">";
+        assert!(html.starts_with(expected), "{html}");
     }
 }

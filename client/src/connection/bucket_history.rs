@@ -13,7 +13,7 @@ use crate::datetime::rfc3339;
 use crate::{Error, Result};
 
 /// The runbook for a bucket whose objects were overwritten or deleted.
-pub const RUNBOOK: &str = "docs/operations/bucket-damaged.md";
+pub const RUNBOOK: &str = "docs/lost-coordinators.md#damaged-bucket";
 
 impl ObjectClient {
     /// Returns a read-only client for the bucket's state at `time`, and the bucket's versions.

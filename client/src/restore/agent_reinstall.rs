@@ -315,7 +315,9 @@ impl Client {
         let (cluster, sequence) = (&newest.info().cluster_name, newest.info().sequence);
         let (namespace, name) = agent_location(newest).ok_or_else(|| {
             Error::usage(format!("the agent of {} did not run in one of its pods", plain(cluster)))
-                .with_remedy("omit the key, and follow docs/operations/machine-lost.md")
+                .with_remedy(
+                    "omit the key, and follow docs/start-machines.md#restore-a-lost-machine",
+                )
         })?;
         let is_helm = |it: &AgentRelease| matches!(it.installer, AgentInstaller::Helm { .. });
         let mut found = agent_release(newest).await?;

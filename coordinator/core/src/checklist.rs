@@ -53,14 +53,14 @@ impl Precaution {
             name: "retention",
             why: "without a retention policy, backups are never pruned, and storage fills up",
             fix: "if you have no policy file, run `strongroom policy apply default`. Otherwise, \
-                  give every cluster a time-based rule; see docs/retention.md",
+                  give every cluster a time-based rule; see docs/policies.md#set-a-policy",
             check: retention,
         },
         Self {
             name: "receiver",
             why: "without alerts, nobody learns that backups have stopped",
             fix: "add a [[notify]] section to the config of every coordinator; see \
-                  docs/notifications.md. If you alert through Prometheus, accept this item",
+                  docs/status.md#set-up-notifications. If you alert through Prometheus, accept this item",
             check: |facts| {
                 let receivers = facts.state.notifications().receivers().count() as u64;
                 (Some(receivers > 0), format!("the fleet has {}", count(receivers, "receiver")))
@@ -69,7 +69,7 @@ impl Precaution {
         Self {
             name: "drill",
             why: "only a drill shows that a backup can be decrypted and restored",
-            fix: "run `strongroom drill --all`, and schedule drills in a policy; see docs/drills.md",
+            fix: "run `strongroom drill --all`, and schedule drills in a policy; see docs/policies.md#run-a-drill",
             check: drill,
         },
         Self {

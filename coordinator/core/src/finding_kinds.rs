@@ -11,7 +11,7 @@ proto_types::finding_kinds! {
     BUNDLES_ABSENT = "bundles-absent", Critical or Warning "after you clear it", ByItself,
         "run `strongroom node list`, and start any coordinators that are down. Then run \
          `strongroom backup now --all`. A versioned bucket may still have deleted or overwritten \
-         objects; see docs/operations/bucket-damaged.md. Otherwise, lost data can be \
+         objects; see docs/lost-coordinators.md#damaged-bucket. Otherwise, lost data can be \
          restored only from an export (`strongroom restore --from FILE --to DIR`). To accept the loss, run \
          `strongroom finding clear`";
     /// The bucket has some of a cluster's objects, but does not return their content. A lifecycle
@@ -27,7 +27,7 @@ proto_types::finding_kinds! {
     /// coordinators has space. Restores still work, and no data is lost.
     DISK_FULL = "disk-full", Critical, ByItself,
         "free up space on the disk that holds data_dir, or move data_dir to a larger disk; if \
-         space is available, check for free inodes (`df -i`); see docs/operations/disk-full.md";
+         space is available, check for free inodes (`df -i`); see docs/troubleshooting.md#a-disk-is-full";
     /// The coordinators' clocks jumped, so the current time cannot be trusted. Backups and restores
     /// continue. Until an admin confirms the time, no backup is pruned, holds do not expire, and
     /// pending changes do not take effect.
@@ -45,7 +45,7 @@ proto_types::finding_kinds! {
     BUCKET_UNREACHABLE = "bucket-unreachable", Critical or Warning "if no backup depends on the \
         bucket", ByItself,
         "check [bucket] in the coordinator's config, the credentials and the network. If \
-         objects were deleted or overwritten, see docs/operations/bucket-damaged.md. If the \
+         objects were deleted or overwritten, see docs/lost-coordinators.md#damaged-bucket. If the \
          bucket was permanently emptied, run `strongroom fleet bundles --to bucket` to \
          reinitialize it. The coordinators then report which backups lost data. If you then want to use local disks instead, run `strongroom fleet bundles \
          --to disks`";
@@ -62,7 +62,7 @@ proto_types::finding_kinds! {
     CATALOG_AHEAD = "catalog-ahead", Critical, ByItself,
         "run `strongroom snapshot save FILE --include-bundles`, and restore that snapshot on new \
          coordinators with the same [bucket] section, which keeps the backups of both histories; \
-         see docs/operations/disks-rolled-back.md. To give up the unknown backups instead, delete \
+         see docs/lost-coordinators.md#diverged-histories. To give up the unknown backups instead, delete \
          the catalog directory that this finding names from the bucket";
     /// The bucket's catalog lacks the cluster's newest backup, or cannot be read. If the
     /// coordinators were lost, a restore from the bucket would find only older backups, or none.
@@ -74,7 +74,7 @@ proto_types::finding_kinds! {
         "if data_dir is wrong or not mounted, stop the coordinators and correct that. Otherwise, \
          stop them, and run `strongroom fleet recover --from URL --dir DIR` \
          with a new directory; see \
-         docs/operations/bucket-left.md. To start an empty fleet instead, \
+         docs/lost-coordinators.md#recover-from-the-bucket. To start an empty fleet instead, \
          set another prefix in bucket.url, and run `strongroom finding clear`";
     /// A newer fleet has claimed this fleet's bucket. These coordinators were replaced by a recovery
     /// or a snapshot restore. They refuse backups, issue no certificates, and delete nothing from
@@ -82,20 +82,20 @@ proto_types::finding_kinds! {
     FLEET_SUPERSEDED = "fleet-superseded", Critical, ByItself,
         "check that the new fleet runs and has all backups. Then stop these coordinators and erase \
          their disks. If the recovery was started by mistake and has not finished, stop the new \
-         coordinator, and delete the claim that this finding names from the bucket; see docs/operations/bucket-left.md";
+         coordinator, and delete the claim that this finding names from the bucket; see docs/lost-coordinators.md#recover-from-the-bucket";
     /// The fleet record in the bucket is out of date. A recovery from the bucket would undo later
     /// revocations and policy changes, and may need the previous recovery key. Pruned objects are
     /// not deleted until the record is written.
     FLEET_RECORD_OUTDATED = "fleet-record-outdated", Warning, ByItself,
         "check that the coordinators can write to the bucket, and keep any previous key shares. If \
          this finding names changes that the coordinators have lost, repeat them, or give them up \
-         by deleting catalog/fleet/ from the bucket; see docs/operations/disks-rolled-back.md";
+         by deleting catalog/fleet/ from the bucket; see docs/lost-coordinators.md#diverged-histories";
     /// A coordinator found a damaged or missing bundle (a file of backup data), and no other
     /// coordinator had an intact copy. Backups that need this bundle cannot be fully restored until
     /// it is repaired.
     BUNDLE_DAMAGED = "bundle-damaged", Critical, ByItself,
         "start the coordinators that are down (`strongroom node list`), then run `strongroom node \
-         scrub`. With a versioned bucket, put the object back; see docs/operations/bucket-damaged.md. \
+         scrub`. With a versioned bucket, put the object back; see docs/lost-coordinators.md#damaged-bucket. \
          If the finding persists, restore the affected backups from an export or with `restore --partial`, and take a \
          new full backup (`strongroom backup now --full` where the agent runs). To accept the loss, \
          clear the finding bundles-absent";
@@ -165,7 +165,7 @@ proto_types::finding_kinds! {
     RECOVERED_BY_FORCE = "recovered-by-force", Critical, ByPerson,
         "wipe the removed coordinators, which must never rejoin; add new ones until there are \
          three voters (`strongroom node token NEW_NAME --address HOST:PORT`); back up every cluster, \
-         then clear this finding; see docs/operations/majority-lost.md";
+         then clear this finding; see docs/lost-coordinators.md#quorum-loss";
     /// Someone gained admin access with the recovery key and control of the coordinators. This is
     /// expected only if one of your admins ran `strongroom login --shares` or `strongroom user recover`.
     ADMIN_RECOVERED = "admin-recovered", Critical, ByPerson,
@@ -179,7 +179,7 @@ proto_types::finding_kinds! {
         "if no key was lost, run `strongroom cluster revoke NAME`. Otherwise, have a signer run \
          `strongroom cluster approve-lineage NAME` with a kubeconfig for the cluster. For an agent \
          on a host, add `--fingerprint` with the output of `strongroom agent keys --dir DIR` \
-         there. See docs/operations/store-secret.md";
+         there. See docs/keys.md#manage-cluster-keys";
     /// An audit log file was modified on a coordinator's disk. It was replaced with an intact copy
     /// from another coordinator. The cause can be a failing disk or tampering.
     AUDIT_SEGMENT_DAMAGED = "audit-segment-damaged", Critical, ByPerson,
@@ -201,7 +201,7 @@ proto_types::finding_kinds! {
     /// fleet keeps working while it has a quorum.
     COORDINATOR_SILENT = "coordinator-silent", Warning, ByItself,
         "check that the coordinator is running and that the others can reach its address, and \
-         read its log; if its host or volume is permanently lost, replace the coordinator; see docs/operations/one-disk-lost.md";
+         read its log; if its host or volume is permanently lost, replace the coordinator; see docs/coordinators.md#replace-a-coordinator";
     /// A coordinator started with less data than it had acknowledged, for example after its disk
     /// was rolled back. The other coordinators were unreachable at the time, so the rollback was
     /// detected only later. The coordinator copies the missing data from the others
@@ -211,7 +211,7 @@ proto_types::finding_kinds! {
         "find out who rolled back the disk, check with `strongroom backup list` that the newest \
          backups exist, then run `strongroom finding clear`. In future, replace a coordinator \
          instead of starting it from an old copy of its disk; see \
-         docs/operations/one-disk-lost.md";
+         docs/coordinators.md#replace-a-coordinator";
     /// The fleet has fewer than three voting coordinators. If one of them fails, backups and
     /// restores through the coordinators stop.
     FEW_VOTERS = "few-voters", Warning, ByItself,
@@ -267,7 +267,7 @@ proto_types::finding_kinds! {
     DISK_FILLING = "disk-filling", Warning, ByItself,
         "check what is using the disk (`df -h`, `df -i`); then set a retention policy that prunes \
          old backups (`strongroom policy diff default`), use a larger disk, or move the bundles \
-         to a bucket; see docs/operations/disk-full.md";
+         to a bucket; see docs/troubleshooting.md#a-disk-is-full";
     /// The coordinators' intermediate CA expires within a year. When it does, all certificates in the fleet
     /// expire with it, and no client can authenticate.
     AUTHORITY_EXPIRES = "authority-expires", Warning or Critical "after it expires", ByItself,
@@ -279,7 +279,7 @@ proto_types::finding_kinds! {
         Warning or Critical "after it expires" or Info "for a user other than the last admin", ByItself,
         "run any command as the user who owns the certificate, or start that agent or coordinator. If \
          it is already running, check its log for warnings. If the certificate has already \
-         expired, see docs/operations/certificates-ended.md";
+         expired, see docs/troubleshooting.md#certificates-have-expired";
     /// Two agents are running from copies of the same state directory. One backs up the cluster,
     /// and the other is blocked.
     AGENT_COPIED = "agent-copied", Warning, ByItself,
@@ -320,7 +320,7 @@ proto_types::finding_kinds! {
         "if this fleet was meant to replace lost coordinators, stop it, download the lost \
          fleet's snapshot with `strongroom snapshot fetch lost.snapshot --config FILE`, and restore that. \
          Otherwise, give each fleet its own `snapshots.to`, or move the other fleet's snapshots \
-         away; see docs/operations/all-lost.md";
+         away; see docs/lost-coordinators.md#recover-from-a-snapshot";
     /// The fleet was restored from a snapshot. Changes committed after the snapshot was saved are
     /// missing. That includes revocations of users, clusters and grants, and reduced roles and
     /// cluster limits.
@@ -328,7 +328,7 @@ proto_types::finding_kinds! {
         "check `strongroom user list`, `strongroom cluster list` and `strongroom access list`, and \
          repeat any revocations that were undone; make sure that no coordinator of the old fleet is still running, back up every cluster, \
          check `strongroom backup list`, then clear this finding; pruning is paused until you do; \
-         see docs/operations/all-lost.md";
+         see docs/lost-coordinators.md#recover-from-a-snapshot";
     /// Too few people have confirmed in the last 180 days that they still have their share of the
     /// recovery key. If the unconfirmed shares are lost, you cannot decrypt the backups of a
     /// cluster that has lost its cluster key.
@@ -355,7 +355,7 @@ proto_types::finding_kinds! {
     /// URL. It keeps the receiver's events and retries.
     NOTIFICATION_FAILING = "notification-failing", Warning, ByItself,
         "check the receiver, its URL and the coordinators' network access, then run `strongroom \
-         fleet test-notifications`; see docs/notifications.md";
+         fleet test-notifications`; see docs/status.md#set-up-notifications";
     /// A notification receiver was missing from the leader's config for ten minutes. It gets no
     /// more events, and its undelivered events were discarded.
     NOTIFICATION_RECEIVER_REMOVED = "notification-receiver-removed", Warning, Either,

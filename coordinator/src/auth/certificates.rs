@@ -172,7 +172,7 @@ fn finding(
             ends.unwrap_or(jiff::Timestamp::MAX)
         );
         let remedy = "run `strongroom status` as that user to renew the certificate. If it has \
-                      expired, follow docs/operations/admins-lost.md";
+                      expired, follow docs/users.md#recover-admin-access";
         return Some(finding.raise_as(severity, message).with_remedy(remedy).into());
     }
     let who = match party {

@@ -9,7 +9,7 @@ use storage::data_dir::DataDir;
 use storage::raft::history;
 
 /// The runbook for coordinators that were restored from old disk images.
-pub const RUNBOOK: &str = "docs/operations/disks-rolled-back.md";
+pub const RUNBOOK: &str = "docs/lost-coordinators.md#diverged-histories";
 
 /// Returns the error with which a diverged coordinator exits.
 pub(crate) fn error(node: NodeId, reason: &str) -> ApiError {

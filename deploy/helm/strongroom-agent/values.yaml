@@ -142,7 +142,7 @@ fullnameOverride: ""
 commonLabels: {}
 podLabels: {}
 podAnnotations: {}
-# For example, HTTPS_PROXY and NO_PROXY. See docs/proxies.md.
+# For example, HTTPS_PROXY and NO_PROXY. See docs/helm.md#proxies-and-service-meshes.
 extraEnv: []
 extraEnvFrom: []
 extraVolumes: []

@@ -13,7 +13,7 @@ replicas: 3
 # The fleet's name, set when the fleet is initialized. Defaults to the name of the StatefulSet.
 fleetName: ""
 
-# The retention policy file, as text (--set-file policy=fleet.yaml) or as a map. See docs/retention.md.
+# The retention policy file, as text (--set-file policy=fleet.yaml) or as a map. See docs/policies.md#set-a-policy.
 # The leader applies each new version once. A version that keeps fewer backups becomes a pending change, with
 # the usual approval and delay. If unset, a new fleet gets the default policy, which you manage with the CLI.
 policy: null
@@ -64,7 +64,7 @@ snapshots: {}
   # keep_days: 0
   # stale_after_hours: 48
 
-# Webhooks that are notified when a finding opens or clears, or a cluster's protection changes. See docs/notifications.md.
+# Webhooks that are notified when a finding opens or clears, or a cluster's protection changes. See docs/status.md#set-up-notifications.
 # `url`, `secret` and `routing_key` are text, which the chart stores in a Secret, or refer to an existing Secret.
 notify: []
   # - name: ops
@@ -80,7 +80,7 @@ heartbeat: {}
   # url: {secretName: webhooks, key: heartbeat}
   # interval_seconds: 60
 
-# Single sign-on through an OIDC provider. See docs/sso.md.
+# Single sign-on through an OIDC provider. See docs/users.md#single-sign-on.
 # Also accepts client_secret, scopes, groups_claim, redirect_port, device_flow and lifetime.
 sso: {}
   # issuer: https://id.example.com

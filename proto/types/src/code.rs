@@ -96,7 +96,7 @@ codes! {
          rejected, ask an admin for a new one";
     /// The coordinator's configuration has no `[sso]` section.
     SsoNotConfigured = "SSO_NOT_CONFIGURED", retry false, exit 2,
-        "ask an admin to add the same `[sso]` section to every coordinator (see docs/sso.md), or \
+        "ask an admin to add the same `[sso]` section to every coordinator (see docs/users.md#single-sign-on), or \
          for a token from `strongroom user add NAME`";
     /// The coordinator rejected the ID token, the user is in no configured group, or the user was
     /// revoked.

@@ -8,7 +8,7 @@ crate::finding_kinds! {
         "repeat the rotation with `strongroom fleet recover --finish --recovery-pub FILE --shares`. \
          Pass the newer key's recovery.pub, and the retired key's shares. If you did not recover \
          the fleet, check the agent's recovery.pub, or suspect the coordinators. If the newer \
-         key's shares are lost, see docs/operations/finish.md, and run `strongroom finding clear`";
+         key's shares are lost, see docs/lost-coordinators.md#finish-the-recovery, and run `strongroom finding clear`";
     /// An agent no longer had the keys of its earlier backups, so it created new keys and took a
     /// full backup. To decrypt the earlier backups, you need the recovery key or the old cluster
     /// key. The last backup before the key was lost is held (protected from pruning) until you clear

@@ -374,7 +374,7 @@ impl RaftLogStorage<TypeConfig> for RaftLogStore {
         if let Some(committed) = lock(&self.memory).committed.filter(|id| from <= id.index) {
             return Err(io::Error::other(format!(
                 "refusing to truncate the Raft log from entry {from}, because entries up to {} are \
-                 committed; see docs/operations/disks-rolled-back.md",
+                 committed; see docs/lost-coordinators.md#diverged-histories",
                 committed.index
             )));
         }

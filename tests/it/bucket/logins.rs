@@ -166,7 +166,7 @@ async fn unreadable_bucket_names_the_next_step() {
             "s3://kms: AccessDenied: no kms:Decrypt",
         ),
         ("changes --from s3://b/p --bucket-at 1h", Code::NothingMatches, "no versioning"),
-        ("open a --from file:///b --bucket-at 1h", Code::InvalidArgument, "bucket-damaged.md"),
+        ("open a --from file:///b --bucket-at 1h", Code::InvalidArgument, "#damaged-bucket"),
         ("backup show --from a.srx --bucket-at 1h", Code::InvalidArgument, "requires --from s3"),
         ("backup diff a@1 a@2 --bucket-at 1h", Code::InvalidArgument, "requires --from s3"),
     ] {

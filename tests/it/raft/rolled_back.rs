@@ -48,7 +48,7 @@ async fn assert_node_1_stops(fleet: &mut Fleet) {
     fleet.node_mut(1).start();
     assert_eq!(fleet.node_mut(1).wait_for_exit().await.code(), Some(6));
     let log = fleet.node(1).log().tail();
-    assert!(log.contains("disks-rolled-back.md") && !log.contains("node scrub"), "{log}");
+    assert!(log.contains("#diverged-histories") && !log.contains("node scrub"), "{log}");
     assert!(bundles.iter().all(|file| file.exists()));
 
     let before = Tree::read(fleet.node(1).data());

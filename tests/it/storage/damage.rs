@@ -300,7 +300,7 @@ async fn damage_rolled_back_directory_is_detected_by_peers() {
     fleet.node_mut(old).start();
     assert!(!fleet.node_mut(old).wait_for_exit().await.success());
     let log_text = fleet.node(old).log().tail();
-    assert!(log_text.contains("disks-rolled-back.md") && log_text.contains("rejoin"), "{log_text}");
+    assert!(log_text.contains("#diverged-histories") && log_text.contains("rejoin"), "{log_text}");
     assert!(!log_text.contains("node scrub"), "{log_text}");
 
     // Any leader detects the rollback, even after all nodes restart.
@@ -313,7 +313,7 @@ async fn damage_rolled_back_directory_is_detected_by_peers() {
     fleet.node_mut(old).start();
     assert!(!fleet.node_mut(old).wait_for_exit().await.success());
     let log_text = fleet.node(old).log().tail();
-    assert!(log_text.contains("disks-rolled-back.md"), "{log_text}");
+    assert!(log_text.contains("#diverged-histories"), "{log_text}");
 
     // If the node starts before the peers that know, the quorum's log wins. The node catches up,
     // and a finding is raised.

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use tests::Cli;
+use tests::cli::runbook::anchor;
 use tests::host::binary::workspace;
 
 /// The minimal agent config that is required before its sources are parsed.
@@ -116,13 +117,6 @@ fn tidy_summary_lists_every_page() {
     assert!(missing.is_empty(), "add these pages to docs/SUMMARY.md: {missing:?}");
 }
 
-/// Converts a heading to its link anchor.
-fn anchor(heading: &str) -> String {
-    let kept = heading.trim().to_lowercase();
-    let kept = kept.chars().filter(|c| c.is_alphanumeric() || " -_".contains(*c));
-    kept.map(|c| if c == ' ' { '-' } else { c }).collect()
-}
-
 /// Returns the anchors of a page's headings. Duplicate headings get a numeric suffix.
 fn anchors(text: &str) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
@@ -160,6 +154,36 @@ fn tidy_links_between_pages_resolve() {
                 assert!(there.contains(heading), "{shown}: {file} has no #{heading}: {there:?}");
             }
             seen += 1;
+        }
+    }
+    assert!(seen > 100, "{seen}");
+}
+
+/// Covers the links that the binary, the charts and the alerts print.
+#[test]
+fn tidy_links_to_the_manual_resolve() {
+    let mut seen = 0;
+    let is_product = |entry: &walkdir::DirEntry| {
+        let name = entry.file_name().to_string_lossy();
+        entry.depth() == 0
+            || !name.starts_with('.') && !["docs", "target", "tests"].contains(&&*name)
+    };
+    for entry in walkdir::WalkDir::new(workspace()).into_iter().filter_entry(is_product) {
+        let file = entry.expect("the tree is readable").into_path();
+        let text = std::fs::read_to_string(&file).unwrap_or_default();
+        let is_part = |it: char| it.is_ascii_alphanumeric() || "/-_.#".contains(it);
+        let starts = text.match_indices("docs/").map(|it| it.0 + "docs/".len());
+        for start in starts.chain(text.match_indices("/operations/").map(|it| it.0 + 1)) {
+            let link = text[start..].split(|it| !is_part(it)).next().unwrap_or_default();
+            let link = link.trim_end_matches('.');
+            let (page, heading) = link.split_once('#').unwrap_or((link, ""));
+            if Path::new(page).extension().is_some_and(|it| it == "md") {
+                let page = std::fs::read_to_string(workspace().join("docs").join(page));
+                let exists =
+                    page.is_ok_and(|it| heading.is_empty() || anchors(&it).contains(heading));
+                assert!(exists, "{}: docs/{link} does not exist", file.display());
+                seen += 1;
+            }
         }
     }
     assert!(seen > 100, "{seen}");

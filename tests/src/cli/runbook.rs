@@ -303,13 +303,13 @@ pub fn read(page: &str) -> String {
         std::fs::read_to_string(&path)
             .unwrap_or_else(|error| panic!("cannot read {}: {error}", path.display()))
     };
-    let Some((file, anchor)) = page.split_once('#') else {
+    let Some((file, wanted)) = page.split_once('#') else {
         return text_of("docs/operations", page);
     };
     let (mut section, mut is_inside) = (String::new(), false);
     for line in text_of("docs", file).lines() {
         if let Some(heading) = line.strip_prefix("## ") {
-            is_inside = heading.to_lowercase().replace(' ', "-") == anchor;
+            is_inside = anchor(heading) == wanted;
         }
         if is_inside {
             section.push_str(line);
@@ -351,17 +351,15 @@ pub(crate) fn kill(host: &Path) {
 /// Returns the `sh` blocks under a second-level heading of a page in `docs/`. Panics if there are
 /// none.
 pub fn section_blocks(page: &str, heading: &str) -> VecDeque<RunbookBlock> {
-    let text = std::fs::read_to_string(workspace().join("docs").join(page)).expect("a page");
-    let (before, rest) = text
-        .split_once(&format!("\n## {heading}\n"))
-        .unwrap_or_else(|| panic!("{page} has no section {heading:?}"));
-    let mut found = blocks(rest.split("\n## ").next().unwrap_or_default());
+    let found = blocks(&read(&format!("{page}#{}", anchor(heading))));
     assert!(!found.is_empty(), "{page} has no block of commands in {heading:?}");
-    let heading_line = before.matches('\n').count() + 2;
-    for block in &mut found {
-        block.line += heading_line;
-    }
     found
+}
+
+/// Converts a heading to its link anchor.
+pub fn anchor(heading: &str) -> String {
+    let kept = heading.trim().to_lowercase().replace(' ', "-");
+    kept.replace(|it: char| !it.is_alphanumeric() && !"-_".contains(it), "")
 }
 
 /// Returns the fenced `sh` blocks in order.

@@ -17,7 +17,7 @@ struct RunbookPage<'a> {
 }
 
 pub(crate) fn show(request: &PageRequest) -> Result<Reply> {
-    let (title, markdown) = find(&request.id)
+    let (name, title, markdown) = find(&request.id)
         .ok_or_else(|| Error::new(Code::NothingMatches, "this runbook does not exist"))?;
-    Reply::page(title, &RunbookPage { name: &request.id, title, html: render(markdown) }, None)
+    Reply::page(title, &RunbookPage { name, title, html: render(markdown) }, None)
 }

@@ -90,7 +90,7 @@ fn describe(view: &ErasedView, zone: &jiff::tz::TimeZone) -> String {
         text.push_str(&format!(
             "bucket       {} not deleted yet\n\
              No object is deleted until a move of the backups has finished. After a snapshot restore, \
-             an admin must finish it as docs/operations/all-lost.md describes.\n",
+             an admin must finish it as docs/lost-coordinators.md#recover-from-a-snapshot describes.\n",
             count(view.objects_left, "object")
         ));
     }
@@ -124,7 +124,7 @@ mod tests {
                 copies: Vec::new(),
             };
             let text = describe(&view, &jiff::tz::TimeZone::UTC);
-            assert_eq!(text.contains("all-lost.md"), objects_left > 0, "{text}");
+            assert_eq!(text.contains("lost-coordinators.md"), objects_left > 0, "{text}");
         }
     }
 }

@@ -147,7 +147,7 @@ pub async fn login_or_recover(
                 .with_remedy(
                     "pass a token from `strongroom user add`, --sso PROFILE, or --namespace \
                      NAMESPACE to become the first admin of a Helm release. If no admin is left, follow \
-                     docs/operations/admins-lost.md",
+                     docs/users.md#recover-admin-access",
                 ));
         }
     };

@@ -189,8 +189,10 @@ fn stopped_agent_problem(cluster: &ClusterView) -> HealthProblem {
 }
 
 fn unreachable_node_problem(node: &NodeView, has_majority: bool) -> HealthProblem {
-    let (severity, page) =
-        if has_majority { ("warning", "one-disk-lost") } else { ("critical", "majority-lost") };
+    let (severity, page) = match has_majority {
+        true => ("warning", "docs/coordinators.md#replace-a-coordinator"),
+        false => ("critical", "docs/lost-coordinators.md#quorum-loss"),
+    };
     HealthProblem {
         severity,
         what: format!("{} at {} is unreachable", node.name, node.address),
@@ -211,7 +213,7 @@ fn unreachable_node_help(address: &str, page: &str) -> String {
         ),
         None => format!(
             "run `systemctl status strongroom-coordinator` on its host; if the host is lost, follow \
-             docs/operations/{page}.md"
+             {page}"
         ),
     }
 }
@@ -424,10 +426,8 @@ impl HealthSummary {
 mod tests {
     #[test]
     fn advice_for_a_pod_uses_kubectl() {
-        let help = super::unreachable_node_help("sr-1.backup.svc:7401", "one-disk-lost");
+        let help = super::unreachable_node_help("sr-1.backup.svc:7401", "the runbook");
         assert!(help.contains("`kubectl logs -n backup sr-1`") && !help.contains("systemctl"));
-        assert!(
-            super::unreachable_node_help("10.0.0.1:7401", "one-disk-lost").contains("systemctl")
-        );
+        assert!(super::unreachable_node_help("10.0.0.1:7401", "the runbook").contains("systemctl"));
     }
 }

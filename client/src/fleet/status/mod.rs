@@ -396,8 +396,12 @@ async fn status_or_fail_fast(
     };
     let mut remedy = format!(
         "{first_step} that they are reachable, then run `strongroom status --wait`. If they are lost, follow \
-         docs/operations/{}.md",
-        if alone.is_some() { "majority-lost" } else { "all-lost" }
+         {}",
+        if alone.is_some() {
+            "docs/lost-coordinators.md#quorum-loss"
+        } else {
+            "docs/lost-coordinators.md"
+        }
     );
     let mut partial = None;
     if let Some(alone) = alone {

@@ -267,7 +267,7 @@ impl Supervisor<'_> {
                 format!(
                     "the Helm value `recoveryKey` is {configured}, but the fleet's recovery key is \
                      {}. The value is used only to initialize a fleet; to change the key, see \
-                     docs/operations/recovery-key.md",
+                     docs/keys.md#keys-and-certificates",
                     facts.recovery
                 ),
             )),

@@ -232,7 +232,7 @@ impl RecoverySource {
             let message =
                 format!("the fleet in {} did not store its backups in a bucket", self.name);
             return Err(Error::usage(message).with_remedy(
-                "use `strongroom snapshot restore`; see docs/operations/all-lost.md",
+                "use `strongroom snapshot restore`; see docs/lost-coordinators.md#recover-from-a-snapshot",
             ));
         }
         for name in self.listed.iter().rev() {
@@ -452,7 +452,7 @@ fn fingerprint(root: &[u8]) -> String {
 fn ca_history(state: &State) -> Result<CaHistory> {
     let authority = state.authority().ok_or_else(|| {
         Error::new(Code::InvalidConfig, "cannot recover a fleet that has an external CA")
-            .with_remedy("use `strongroom snapshot restore`; see docs/operations/all-lost.md")
+            .with_remedy("use `strongroom snapshot restore`; see docs/lost-coordinators.md#recover-from-a-snapshot")
     })?;
     let (number, root) = (state.authority_number(), authority.root_certificate.clone());
     Ok(CaHistory { number, root, former: bootstrap_from_snapshot::former_roots(state) })

@@ -63,7 +63,7 @@ pub(super) enum TokenError {
     NonceMissing,
     #[error(
         "the provider sent no `{0}` claim. Keycloak omits it for users in no group; ask to be added \
-         to a group in sso.groups. If nobody can log in, see the provider settings in docs/sso.md"
+         to a group in sso.groups. If nobody can log in, see the provider settings in docs/users.md#single-sign-on"
     )]
     GroupsMissing(String),
     #[error(

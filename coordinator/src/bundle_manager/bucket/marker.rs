@@ -20,7 +20,7 @@ const FORMAT: &str = "strongroom bucket";
 const MARKER_BYTES_MAX: usize = 4096;
 const VERSION: u32 = 2;
 const EARLIER_VERSIONS: &str =
-    "--bucket-at can read their earlier versions; see docs/operations/bucket-damaged.md";
+    "--bucket-at can read their earlier versions; see docs/lost-coordinators.md#damaged-bucket";
 
 #[derive(Debug, Serialize, Deserialize)]
 struct BucketMarker {

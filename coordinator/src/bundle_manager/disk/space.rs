@@ -299,7 +299,7 @@ fn disk_filling_finding(
     };
     topic.raise(message).with_remedy(format!(
         "check the disk usage ({look}); {less}. You can also enlarge the disk or move the bundles \
-         to a bucket; see docs/operations/disk-full.md"
+         to a bucket; see docs/troubleshooting.md#a-disk-is-full"
     ))
 }
 

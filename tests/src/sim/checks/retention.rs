@@ -1,5 +1,5 @@
 //! Retention in simulated fleets: a random policy, and an oracle for pruning (invariants B2 and B6). The
-//! oracle follows `docs/retention.md` and shares no code with the product's rules.
+//! oracle follows `docs/policies.md#set-a-policy` and shares no code with the product's rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -122,7 +122,7 @@ async fn scrub(arguments: &ScrubArgs, context: &Context) -> Result<()> {
         .with_remedy(
             "start all coordinators, check for a disk-full or bundles-unreadable finding, and scrub \
              again; otherwise, the bundles are lost, unless an export or a versioned bucket has them \
-             (docs/operations/bucket-damaged.md)",
+             (docs/lost-coordinators.md#damaged-bucket)",
         ));
     }
     Ok(())

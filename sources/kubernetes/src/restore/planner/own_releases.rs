@@ -193,7 +193,7 @@ impl OwnRelease {
             "The backed-up cluster ran coordinators, which are not restored. If they were lost with \
              it, recover them before you install the agent: run {install}`strongroom fleet recover --namespace {namespace}{name} --cluster {cluster} \
              --shares`, which prints the agent's installation with its old keys. If they had no \
-             bucket, see docs/operations/all-lost.md."
+             bucket, see docs/lost-coordinators.md#recover-from-a-snapshot."
         ))
     }
 
