@@ -6,7 +6,7 @@ use backup::timeline::{Event, Timeline};
 
 use super::{DeletionWindow, RestoreContext, When};
 use crate::backup::deletions::{describe_event, item_flags};
-use crate::backup::items::targets::target_args;
+use crate::backup::items::targets::{has_cluster, has_server, target_args};
 use crate::command_line::{Choice, ChoiceReason, CommandLine};
 use crate::{datetime, shell};
 
@@ -52,6 +52,25 @@ impl RestoreContext<'_> {
             backup,
             &format!("{id} of {time}, {what}"),
             self.backup_command(&id.to_string()),
+        )
+    }
+
+    /// Offers an earlier backup. If it could give access back, the command selects it by its time, because a
+    /// named backup needs no consent.
+    pub(super) fn earlier_choice(&self, backup: &BackupInfo) -> Choice {
+        let (named, request) =
+            (self.backup_choice(ChoiceReason::Loss, backup, "from before that"), &self.request);
+        let writes_items = has_cluster(&request.targets)
+            || has_server(&request.targets) && request.has_selection();
+        if !writes_items || request.is_other_cluster {
+            return named;
+        }
+        let command = self.bare_command().with(&["--at", &datetime::rfc3339(backup.committed_ms)]);
+        Choice::new(
+            named.reason,
+            backup,
+            &named.description,
+            command.with_first(vec![backup.cluster_name.clone()]),
         )
     }
 

@@ -223,11 +223,7 @@ async fn find_damages(
     };
     let damage =
         |problem: String, finding: Option<&v1::Finding>, place: usize, mut choices: Vec<Choice>| {
-            let whole = context.backup_choice(
-                ChoiceReason::Loss,
-                &timeline.backups[place].info,
-                "from before that",
-            );
+            let whole = context.earlier_choice(&timeline.backups[place].info);
             let (kind, source) = finding.map(|it| (it.kind.clone(), it.subject.clone())).unzip();
             let held = HeldBackup {
                 point: whole.point.clone(),

@@ -48,6 +48,7 @@ async fn deletions_are_listed_and_access_returns_only_with_consent() {
     ];
     let secret = create(&format!("{SHOP}/secrets"), data.clone(), "db").await;
     let map = create(&format!("{SHOP}/configmaps"), data, "app").await;
+    let former = create(&format!("{RBAC}/clusterrolebindings"), binding.clone(), "former").await;
     let contractor = create(&format!("{RBAC}/clusterrolebindings"), binding, "contractor").await;
     agent.backup().await;
 
@@ -60,7 +61,18 @@ async fn deletions_are_listed_and_access_returns_only_with_consent() {
     server.request("PUT", &format!("{PAYMENTS}/finalize"), Some(&namespace)).await.unwrap();
     agent.backup().await;
     until_true("the loss is found", async || agent.has_finding("source-mass-deletion").await).await;
-    choices(&with_key("restore --to-kubernetes").await, "loss");
+    let offered = choices(&with_key("restore --to-kubernetes").await, "loss");
+    // The backup before the loss also has a binding that is revoked now.
+    server.delete(&former).await;
+    let earlier = &offered[offered.len() - 2];
+    assert_eq!(earlier["point"], "harbour@1", "{offered:?}");
+    choices(&run(words(earlier)).await, "grants-access");
+    assert!(!server.has(&former).await);
+    // A named item needs no consent.
+    with_key("restore --backup harbour@2 clusterrolebinding/former --to-kubernetes")
+        .await
+        .success();
+    agent.backup().await;
 
     // Without the finding, only a restore of a lost cluster stops.
     let clear = "finding clear --kind source-mass-deletion --subject kubernetes --cluster harbour";
