@@ -208,7 +208,15 @@ impl BodyScanner {
             Some(lead) => lead,
             None => BundleKind::from_lead(&[&self.field[..], tail].concat())?,
         };
-        let signed = read_trailer(tail, file_bytes, lead)?;
+        let signed = read_trailer(tail, file_bytes, lead).map_err(|error| {
+            let mut hash = self.hash.clone();
+            hash.update(tail);
+            let found = BundleId::from_bytes(hash.finalize());
+            // Damage to the header must not be mistaken for a newer format.
+            let is_newer = error.code() == proto_types::Code::UnsupportedVersion;
+            let expected = expect.id.filter(|id| is_newer && *id != found);
+            expected.map_or(error, |expected| OpenError::WrongId { expected, found })
+        })?;
         let origin = expect.check(&signed)?;
         let body = usize::try_from(signed.trailer_bytes())
             .ok()

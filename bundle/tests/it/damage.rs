@@ -79,6 +79,12 @@ fn invariant_b3_every_flipped_bit_is_noticed() {
                     let code = error.code();
                     assert!(code != Code::WrongCluster && code != Code::Rollback, "{at}: {error}");
                 }
+                if at >= body {
+                    // A reader that knows the ID does not mistake it for a newer format.
+                    let expect = BundleExpectation::anything().with_id(BundleId::of(file));
+                    let error = verify_bytes(&bad, &expect).unwrap_err();
+                    assert_ne!(error.code(), Code::UnsupportedVersion, "{at}: {error}");
+                }
                 bad[at] ^= 1 << bit;
             }
         }
