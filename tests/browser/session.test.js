@@ -65,8 +65,8 @@ await scenario(async () => {
   for (const id of fixture.coordinators.slice(1)) process.kill(id, "SIGKILL");
   await tab.see(/Unreachable.*Unreachable/s, "#coordinators");
   await tab.audit("no-quorum");
-  await tab.press("Recovering from quorum loss");
-  await tab.see("Recovering from quorum loss", "h1");
+  await tab.press("Quorum loss");
+  await tab.see("Quorum loss", "h2:focus");
   // The probe's message shows that the page did not wait for a request to time out.
   await tab.go("/clusters/harbour");
   await tab.see(/no quorum: the coordinator at .* reaches 1 of 3/i, "#error");

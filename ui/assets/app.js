@@ -262,8 +262,12 @@ document.addEventListener("click", async (event) => {
   if (!(element instanceof HTMLElement) || event.ctrlKey || event.metaKey || event.shiftKey) return;
   if (element instanceof HTMLAnchorElement) {
     event.preventDefault();
-    if (element.hash) byId("main").focus();
-    else await follow(element.pathname + element.search);
+    const url = element.pathname + element.search;
+    if (!element.hash || url !== currentUrl()) await follow(url);
+    const section = document.getElementById(element.hash.slice(1));
+    section?.setAttribute("tabindex", "-1");
+    section?.focus();
+    section?.scrollIntoView();
   } else if (element.id === "theme") {
     switchTheme();
   } else if (element.dataset.copy) {
