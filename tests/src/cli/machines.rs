@@ -54,7 +54,9 @@ impl SimulatedMachines {
         for (name, text) in [("scp", SCP), ("ssh", SSH)] {
             write_program(&bin.join(name), text.as_bytes());
         }
-        let blocks: Vec<RunbookBlock> = blocks(&text).into();
+        // That runbook has a test of its own.
+        let guide = text.split("\n## Restore a lost machine\n").next().unwrap_or_default();
+        let blocks: Vec<RunbookBlock> = blocks(guide).into();
         assert!(!blocks.is_empty(), "{page} has no commands");
         let (page, root) = (page.to_owned(), root.to_owned());
         Self { page, root, blocks: blocks.into_iter(), places: Vec::new(), environment: Vec::new() }

@@ -13,6 +13,7 @@ use super::clusters::SimulatedCluster;
 use super::{Objects, is_in, read_objects};
 use crate::advice::driver::recommended;
 use crate::agent::fixture::CLUSTER_NAME;
+use crate::restore::choices::{choices, words};
 
 const NAMESPACES: [&str; 3] = ["shop", "bank", "mail"];
 const APPLICATIONS: [&str; 4] = ["api", "db", "jobs", "web"];
@@ -141,25 +142,35 @@ impl RandomHistory {
             [only] => assert_eq!((done.exit, &restored), (0, only), "{done:?}"),
             _ => {
                 assert_eq!((done.exit, restored.len()), (2, 0), "{done:?}");
-                let error: Value =
-                    serde_json::from_str(done.stderr.lines().last().unwrap()).unwrap();
-                let commands = Vec::from_iter(
-                    error["error"]["remedy"]
-                        .as_str()
-                        .unwrap()
-                        .lines()
-                        .filter_map(|it| it.split_once(" --deleted ")),
-                );
-                let shown = &groups[groups.len().saturating_sub(10)..];
-                assert_eq!(commands.len(), shown.len() + 1, "{error}");
-                for ((_, window), group) in
-                    commands.iter().zip(shown.iter().chain([&last_versions(&expected)]))
-                {
-                    let window = Vec::from_iter(window.split(' '));
-                    let (done, restored) =
-                        self.restore(&[&["--deleted"], &window[..], &selection].concat()).await;
-                    assert_eq!((done.exit, &restored), (0, group), "{window:?} {done:?}");
+                let offered = choices(&done, "deletion");
+                let (all, mut covered) = (last_versions(&expected), BTreeSet::new());
+                for (index, choice) in offered.iter().enumerate() {
+                    let words = words(choice);
+                    let flags =
+                        ["--since", "--until", "--include", "--exclude", "--namespace", "-n"];
+                    let pairs = words.windows(2).filter(|it| flags.contains(&&*it[0])).flatten();
+                    let switches = words
+                        .iter()
+                        .filter(|it| ["--deleted", "--all-groups"].contains(&it.as_str()));
+                    let arguments = Vec::from_iter(switches.chain(pairs).map(String::as_str));
+                    let (done, restored) = self.restore(&arguments).await;
+                    assert_eq!(done.exit, 0, "{choice} {done:?}");
+                    if index + 1 == offered.len() {
+                        assert_eq!(restored, all, "{choice} {done:?}");
+                        break;
+                    }
+                    for (path, value) in restored {
+                        let was_lost =
+                            expected.iter().any(|it| (&it.path, &it.value) == (&path, &value));
+                        assert!(was_lost, "{path} is stale or was not lost: {choice} {done:?}");
+                        covered.insert(path);
+                    }
                 }
+                // At most ten deletions are offered, and then all together.
+                assert!(
+                    offered.len() > 10 || covered.iter().eq(all.keys()),
+                    "{covered:?} {offered:?}"
+                );
                 *self.counts.entry("choices").or_default() += 1;
             }
         }

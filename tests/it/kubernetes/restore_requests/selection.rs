@@ -205,7 +205,7 @@ async fn request_names_another_version_across_a_gap() {
     site.agent.start().await;
     site.change("true").await;
     let status = site.request("shop", &json!({"at": at.trim(), "dryRun": true}), "DryRun").await;
-    assert_mentions(&status, &["configmap/web changed at an unknown time"]);
+    assert_mentions(&status, &["web changed at an unknown time"]);
 }
 
 #[tests::second_tier]
