@@ -21,6 +21,8 @@ pub struct RestoreItemSelection {
     pub exclude: Patterns,
     /// An additional filter that is specific to one kind of source.
     pub filter: Option<Arc<dyn RestoreFilter>>,
+    /// Whether a selected item that is soft-deleted in the backup gets its last value.
+    pub revives_deleted: bool,
 }
 
 /// A filter on the items of one kind of source.

@@ -6,7 +6,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use bundle::{Item, ItemKey, Keyring};
+use bundle::{Item, Keyring};
 use futures::future::LocalBoxFuture;
 use proto::env::BoxFuture;
 
@@ -156,15 +156,6 @@ pub trait TargetRestore {
     /// Passes the last backup from before the loss of those items to the part.
     fn add_from_later_backup(&mut self, _later: Arc<OpenedBackup>) -> RestoreStep<'_, ()> {
         Box::pin(async { Ok(()) })
-    }
-    /// Takes the last values of these planned items from a later backup, in which they are soft-deleted.
-    /// Skips those that it has under another name. Returns the items whose paths it has reused for others.
-    fn take_last_values<'a>(
-        &'a mut self,
-        _later: &'a OpenedBackup,
-        _items: &'a [&'a Item],
-    ) -> RestoreStep<'a, Vec<ItemKey>> {
-        Box::pin(async { Ok(Vec::new()) })
     }
     /// Returns whether the plan stores the backup's keys for the cluster's agent.
     fn restores_cluster_keys(&self) -> bool {

@@ -62,6 +62,25 @@ impl Timeline {
         }
     }
 
+    /// Follows a version through the soft-deleted runs after it. Returns the backup with the last value if
+    /// that is a later one, and whether undecrypted backups cannot have a still later one.
+    fn last_value(&self, runs: &ItemRuns<'_>, live: &ItemVersionRun<'_>) -> (Option<usize>, bool) {
+        let version = self.rules.last_version;
+        let (mut last, mut is_known) = (live, self.undecrypted_after(live).is_none());
+        let later = runs[..runs.partition_point(|it| it.first < live.last)].iter().rev();
+        for run in later.take_while(|it| self.is_terminating(it)) {
+            // Version numbers restart if a secret is removed, so they rank only what a destruction has left.
+            let is_newest = version(run.item).is_some_and(|it| it.1);
+            let [number, own] = [run.item, last.item].map(|it| version(it).map(|it| it.0));
+            if is_newest || number.is_some() && number >= own {
+                last = run;
+            }
+            is_known = (is_known || is_newest) && self.undecrypted_after(run).is_none();
+        }
+        let write = |item: &Item| (item.modified, version(item));
+        ((write(last.item) != write(live.item)).then_some(last.first), is_known)
+    }
+
     /// Returns the first backup of a run that proves that the item was deleted.
     pub fn first_proof(&self, run: &ItemVersionRun<'_>) -> Option<usize> {
         let is_listed = run.change != ItemChangeKind::Deleted;
@@ -89,6 +108,9 @@ pub struct LostVersion<'t> {
     /// The backups from which to take this version. `None` if its deletion began before all of them, or
     /// if undecrypted backups may have a later one.
     pub places: Option<RangeInclusive<usize>>,
+    /// The backup that replaces `places` for a secret that was written again and soft-deleted between
+    /// two backups. It has the last value.
+    pub later_value: Option<usize>,
     /// The first backup that shows the loss.
     pub shown: usize,
     /// The first backup that no longer lists a deleted item. Finalizers can delay that.
@@ -261,11 +283,8 @@ impl<'t> ItemHistories<'t> {
                 }
                 Some(_) => Aftermath::Different,
             };
-            // The backup that shows a secret as soft-deleted also has its last value.
-            let is_soft_deleted =
-                run_at(listed, shown).is_some_and(|it| timeline.is_terminating(it));
-            let is_known =
-                is_live(run) && (is_soft_deleted || self.timeline.undecrypted_after(run).is_none());
+            let (later_value, is_known) = timeline.last_value(listed, run);
+            let is_known = is_known && is_live(run);
             // Prefer the backups that read the item to those that carried it over.
             let first = self.first_in_same_setting(run);
             let is_read = |at: &usize| timeline.backups[*at].unknown(run.item).is_none();
@@ -274,6 +293,7 @@ impl<'t> ItemHistories<'t> {
             LostVersion {
                 item: run.item,
                 places,
+                later_value,
                 shown,
                 gone: None,
                 successor: None,

@@ -36,6 +36,8 @@ pub struct ItemRules {
     pub is_uninstalling: fn(&[u8]) -> bool,
     /// Whether a listed item is terminating or soft-deleted.
     pub is_deleted: fn(&Item) -> bool,
+    /// The newest version of a secret that still has its data, and whether no later one was destroyed.
+    pub last_version: fn(&Item) -> Option<(u64, bool)>,
     /// Whether the agent could not decrypt the snapshot of this source, and so lists nothing inside it.
     pub is_undecrypted: fn(&LayeredItems, &str) -> bool,
     /// The other items that are needed to render these changes, sorted.

@@ -29,7 +29,9 @@ impl RestoreContext<'_> {
     pub(super) fn window_command(&self, args: Vec<String>) -> CommandLine {
         let line = match self.request.when {
             When::Deleted(_) | When::Loss(_) => {
-                DeletionWindow::remove_from(self.observer.command()).without("--backup")
+                DeletionWindow::remove_from(self.observer.command())
+                    .without("--backup")
+                    .without("--at")
             }
             When::Location | When::BeforeDeletion => {
                 self.bare_command().without_switch("--partial")

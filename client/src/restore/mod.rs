@@ -23,6 +23,7 @@ mod safety_backup;
 mod selection;
 mod stops;
 mod undo;
+mod unseal_keys;
 
 use std::sync::Arc;
 
@@ -223,19 +224,24 @@ impl<'a> RestoreContext<'a> {
     /// Runs the whole restore. `recorder` holds the user's review, if there is one.
     async fn run(mut self, recorder: Option<&SummaryRecorder<'_>>) -> Result<RestoreReport> {
         let (session, mode) = (self.session, self.request.mode);
-        let lost = Box::pin(selection::deleted::find(&self)).await?;
-        let chosen = match (self.request.when, self.backup) {
-            (
-                When::BeforeDeletion,
-                BackupLocation::Fleet { cluster, selector: BackupSelector::Newest, .. },
-            ) => {
-                let found = before_deletion(session, cluster, self.key, &self.request).await?;
-                session.observer().note(&format!("--at {}", found.reason));
-                found.warnings.iter().for_each(|warning| session.observer().warn(warning));
-                Some(found.sequence)
+        let (observer, mut chosen) = (session.observer(), None);
+        if let (
+            When::BeforeDeletion,
+            BackupLocation::Fleet { cluster, selector: BackupSelector::Newest, .. },
+        ) = (self.request.when, self.backup)
+        {
+            let found = before_deletion(session, cluster, self.key, &self.request).await?;
+            if let Some(window) = found.window {
+                observer.note("the backup before the deletion lacks the last values, so this restore works like --deleted");
+                self.request.when = When::Deleted(window);
+            } else {
+                observer.note(&format!("--at {}", found.reason));
+                found.warnings.iter().for_each(|warning| observer.warn(warning));
+                chosen = Some(found.sequence);
             }
-            _ => lost.as_ref().and_then(|it| it.newest_backup()),
-        };
+        }
+        let lost = Box::pin(selection::deleted::find(&self)).await?;
+        let chosen = chosen.or(lost.as_ref().and_then(|it| it.newest_backup()));
         let found;
         (found, self.facts) =
             ClusterFacts::during(&self, Box::pin(locate::find(&self, chosen))).await?;
@@ -262,6 +268,7 @@ impl<'a> RestoreContext<'a> {
             self.request.objects.resolve_kinds(&mut self.options.choice, &opened).await?;
             selection::objects::select(&mut self, &opened).await?;
             self.versions.iter().for_each(|versions| versions.narrow(&mut self.options, &opened));
+            let opened = unseal_keys::attach(&self, opened).await;
 
             // Build, validate and show the plan. These steps are the same in every mode.
             let plan = self.plan(&opened).await?;
@@ -380,7 +387,6 @@ impl<'a> RestoreContext<'a> {
             }
         };
         advice::later_backups::attach_later_backups(self, opened, &mut plan).await?;
-        Box::pin(advice::later_backups::attach_last_values(self, opened, &mut plan)).await?;
         cluster_keys::attach_current_keys(self, opened, &mut plan).await;
         let bar = self.session.observer().start_progress(ProgressUnit::Items);
         let progress = {

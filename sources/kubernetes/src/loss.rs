@@ -61,6 +61,7 @@ pub const TIMELINE_RULES: ItemRules = ItemRules {
         helm_record::uninstallation(content) == Some(helm_record::Uninstallation::Begun)
     },
     is_deleted: RULES.is_terminating,
+    last_version: |_| None,
     is_undecrypted: |_, _| false,
     context_items: |_, _| Vec::new(),
     unlisted: |metadata| match KindCatalog::decode(metadata).selection() {

@@ -27,6 +27,7 @@ pub use source_vault::is_undecrypted;
 /// The rules for a timeline with sources of any kind.
 pub static RULES: ItemRules = ItemRules {
     is_deleted,
+    last_version: source_vault::last_version,
     is_undecrypted: |items, source| is_undecrypted(items.of_source(source)),
     context_items: |pairs, items| context_items(pairs, |key| items.get(key)),
     ..source_kubernetes::TIMELINE_RULES

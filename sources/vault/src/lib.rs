@@ -32,7 +32,7 @@ pub use config::{KIND, VaultConfig};
 pub use key_file::{KeyFileError, read_keys};
 pub use rbac::rbac_objects;
 pub use records::{
-    RestorableVersion, is_identity, is_undecrypted, newest_version, version_to_restore,
+    RestorableVersion, is_identity, is_undecrypted, last_version, version_to_restore,
 };
 pub use seal::SealAccess;
 pub use server_file::source_of_snapshot;

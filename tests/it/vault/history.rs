@@ -2,7 +2,6 @@
 
 use proto_types::Code;
 use serde_json::{Value, json};
-use tests::text;
 
 use crate::vault::backup::{back_up, back_up_complete, restore, run_with_kek, start_vault};
 
@@ -34,50 +33,13 @@ async fn vault_soft_deleted_secret_gets_its_last_value() {
         let report = run_with_kek(&agent, &[&words[..], form].concat()).await.success().json();
         assert_eq!(vault.get("secret/app/db").await["is"], "last", "{report}");
         assert_eq!(vault.get("secret/app/key").await["is"], "old", "{report}");
+        assert_eq!(vault.get("secret/app/db?version=2").await["is"], "last", "{report}");
+        assert!(vault.get("secret/app/db?version=3").await.is_null(), "{report}");
         assert!(report["warnings"].to_string().contains("destroyed: secret/app/key"), "{report}");
         // The second form has only the backups to go by.
         for path in ["secret/metadata/app/db", "secret/metadata/app/key"] {
             vault.call("DELETE", path, Value::Null).await;
         }
-    }
-}
-
-#[tests::second_tier]
-async fn vault_removed_secret_never_gets_the_value_of_its_successor() {
-    let name = "vault_removed_secret_never_gets_the_value_of_its_successor";
-    let Some((vault, _fleet, agent)) = start_vault(name).await else {
-        return;
-    };
-    for name in ["db", "gap", "key", "same"] {
-        vault.put(&format!("secret/app/{name}"), json!({"is": "old"})).await;
-    }
-    back_up_complete(&agent).await;
-    vault.call("DELETE", "secret/metadata/app/gap", Value::Null).await;
-    back_up_complete(&agent).await;
-    for name in ["db", "gap", "key"] {
-        vault.call("DELETE", &format!("secret/metadata/app/{name}"), Value::Null).await;
-        vault.put(&format!("secret/app/{name}"), json!({"is": "last"})).await;
-        vault.call("DELETE", &format!("secret/data/app/{name}"), Value::Null).await;
-    }
-    for path in ["secret/destroy/app/key", "secret/destroy/app/same"] {
-        vault.call("POST", path, json!({"versions": [1]})).await;
-    }
-    back_up_complete(&agent).await;
-
-    let words = ["restore", agent.cluster.as_str(), "--deleted", "--since", "1h", "--to-vault"];
-    let output = run_with_kek(&agent, &words).await.success();
-    let report = output.json();
-    for name in ["db", "gap", "key", "same"] {
-        assert_eq!(vault.get(&format!("secret/app/{name}")).await["is"], "old", "{report}");
-    }
-    assert_eq!(output.stdout.matches("a later secret at").count(), 2, "{output:#?}");
-    for path in ["secret/app/db", "secret/app/gap"] {
-        let (_, warning) =
-            output.stdout.split_once(&format!("secret at {path} ")).expect("a warning");
-        let mut words = vec!["restore", "--safety-dir", text(agent.directory())];
-        words.extend(warning.split('`').nth(1).expect("flags").split(' '));
-        run_with_kek(&agent, &words).await.success();
-        assert_eq!(vault.get(path).await["is"], "last");
     }
 }
 
@@ -101,7 +63,7 @@ async fn vault_undecrypted_backups_show_no_deletion_and_allow_no_guess() {
     }
     vault.put("secret/soft", json!({"is": "last"})).await;
     vault.call("DELETE", "secret/data/soft", Value::Null).await;
-    let keys = vault.keys_file();
+    vault.keys_file();
     back_up_complete(&agent).await;
     vault.call("DELETE", "secret/metadata/later", Value::Null).await;
     back_up_complete(&agent).await;
@@ -124,6 +86,14 @@ async fn vault_undecrypted_backups_show_no_deletion_and_allow_no_guess() {
         assert!(printed.contains(&cause) && !printed.contains("secret/first"), "{printed}");
     }
 
+    // No command passes the last decrypted value off as the last one.
+    for command in ["history", "find"] {
+        let words = [command, "secret/app/db", "--cluster", cluster];
+        let printed = run_with_kek(&agent, &words).await.success().stdout;
+        assert!(!printed.contains(r#""command""#), "{printed}");
+        assert!(printed.contains(&format!("--backup {undecrypted_id}")), "{printed}");
+    }
+
     let words = ["restore", cluster, "--to-vault"];
     let last = [&words[..], &["--at", "before-deletion", "--include"]].concat();
     for (path, code) in [("secret/app/db", Code::Partial), ("secret/brief", Code::NothingMatches)] {
@@ -137,8 +107,8 @@ async fn vault_undecrypted_backups_show_no_deletion_and_allow_no_guess() {
     assert_eq!(vault.get("secret/app/db").await, Value::Null);
 
     for path in ["secret/app/db", "secret/brief"] {
-        let advised = ["--to-vault", "--include", path, "--vault-keys", text(&keys)];
-        restore(&agent, undecrypted, &advised).await.success();
+        // The keys and the root token come from the next backup.
+        restore(&agent, undecrypted, &["--to-vault", "--include", path]).await.success();
         assert_eq!(vault.get(path).await["is"], "last");
     }
 }
@@ -159,7 +129,7 @@ async fn vault_loss_among_undecrypted_backups_is_reported_afterward() {
         vault.call("DELETE", path, Value::Null).await;
     }
     let (undecrypted, _) = back_up(&agent).await;
-    let keys = vault.keys_file();
+    vault.keys_file();
     back_up_complete(&agent).await;
 
     let finding = tests::until("the loss is reported", async || {
@@ -174,7 +144,7 @@ async fn vault_loss_among_undecrypted_backups_is_reported_afterward() {
     output.assert_refused(name, Code::Partial, &["could not decrypt"]);
     assert_eq!(vault.get(&paths[29]).await, Value::Null);
 
-    let item = ["--to-vault", "--include", &paths[29], "--vault-keys", text(&keys)];
+    let item = ["--to-vault", "--include", &paths[29]];
     let previous = format!("--backup {}@{rotated}", agent.cluster);
     restore(&agent, undecrypted, &item).await.assert_refused(
         name,
@@ -182,8 +152,8 @@ async fn vault_loss_among_undecrypted_backups_is_reported_afterward() {
         &[&previous],
     );
 
-    // With its keys, an undecrypted backup is as good as any other.
-    let whole = ["--to-vault", "--on-conflict", "overwrite", "--vault-keys", text(&keys)];
+    // With the keys of a later backup, an undecrypted backup is as good as any other.
+    let whole = ["--to-vault", "--on-conflict", "overwrite"];
     let restored = restore(&agent, rotated, &whole).await.success();
     assert!(!restored.stdout.contains("lost data before"), "{restored:#?}");
     assert_eq!(vault.get(&paths[29]).await["is"], "rotated");

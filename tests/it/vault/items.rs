@@ -701,8 +701,8 @@ async fn vault_recreated_group_keeps_its_slash_and_reports_lost_mfa() {
 }
 
 #[tests::second_tier]
-async fn vault_live_settings_neither_expire_nor_displace_restored_versions() {
-    let name = "vault_live_settings_neither_expire_nor_displace_restored_versions";
+async fn vault_live_settings_are_kept_or_restored_but_never_suspended() {
+    let name = "vault_live_settings_are_kept_or_restored_but_never_suspended";
     let Some((vault, _fleet, agent)) = crate::vault::backup::start_vault(name).await else {
         return;
     };
@@ -728,68 +728,29 @@ async fn vault_live_settings_neither_expire_nor_displace_restored_versions() {
         "{now}"
     );
 
-    // Nothing could undo a change to the metadata of a deleted value.
+    // Nothing could undo a change to the metadata of a deleted value, so its expiry would apply.
     post("team/metadata/db", mistake).await;
     vault.call("DELETE", "team/data/db", Value::Null).await;
+    let before = metadata().await;
+    let expiring = restore(&agent, backup, &flags).await;
+    expiring.assert_refused("an expiry", Code::Partial, &["delete_version_after"]);
+    assert_eq!(metadata().await, before);
+
+    post("team/metadata/db", json!({"delete_version_after": "0s"})).await;
+    let unsaved = restore(&agent, backup, &flags).await;
+    unsaved.assert_refused("an unreadable version", Code::Partial, &["deleted version 3"]);
+    post("team/destroy/db", json!({"versions": [3]})).await;
     let report = restore(&agent, backup, &flags).await.success();
     assert!(report.stdout.contains("keep their newer metadata"), "{report:?}");
-    let now = metadata().await;
-    assert_eq!(
-        (&now["max_versions"], &now["custom_metadata"]["owner"]),
-        (&json!(1), &json!("new"))
-    );
-    assert_eq!(
-        (now["versions"].as_object().unwrap().len(), &now["versions"]["4"]["deletion_time"]),
-        (4, &json!("")),
-        "{now}"
-    );
+    assert!(report.stdout.contains("lose their oldest versions"), "{report:?}");
+    assert_eq!(metadata().await["max_versions"], 1);
+    assert_eq!(vault.get("team/db").await["password"], "good");
 
-    put("bad").await;
-    let _ =
-        restore(&agent, backup, &[&flags[..], &["--secret-version", "1"]].concat()).await.success();
-    let now = metadata().await;
-    assert_eq!(
-        (&now["max_versions"], &now["versions"]["6"]["deletion_time"]),
-        (&json!(1), &json!("")),
-        "{now}"
-    );
-
-    // A write that fails leaves the live settings as they were.
-    put("bad").await;
-    let restore_with = async |name: &str, data: &str, settings: &str| {
-        let policy = format!(
-            "path \"team/data/*\" {{ capabilities = {data} }}\npath \"team/metadata/*\" {{ capabilities = {settings} }}"
-        );
-        let token = vault.file(name, &vault.token(name, &policy).await);
-        let more = ["--secret-version", "1", "--vault-token-file", text(&token)];
-        restore(&agent, backup, &[&flags[..], &more].concat()).await
-    };
-    let (read, write) = (r#"["read"]"#, r#"["read", "update"]"#);
-    let failed = restore_with("settings", read, write).await;
-    assert_ne!(failed.exit, 0, "{failed:?}");
-    let now = metadata().await;
-    assert_eq!(
-        (&now["max_versions"], &now["delete_version_after"]),
-        (&json!(1), &json!("1h0m0s")),
-        "{failed:?}"
-    );
-    let expiring = restore_with("values", write, read).await;
-    expiring.assert_refused("its own expiry", Code::NotEqual, &["team/metadata/db"]);
-
-    post("team/config", json!({"delete_version_after": "1h"})).await;
-    put("bad").await;
-    restore(&agent, backup, &flags).await.assert_refused(
-        "an expiry",
-        Code::NotEqual,
-        &["team/config"],
-    );
-    post("team/config", json!({"delete_version_after": "0s"})).await;
-    let _ = restore(&agent, backup, &flags).await.success();
-
-    put("bad").await;
-    post("team/config", json!({"max_versions": 1})).await;
-    let versions = async || metadata().await["versions"].as_object().unwrap().len();
-    let before = versions().await;
-    let _ = restore(&agent, backup, &flags).await.success();
-    assert_eq!(versions().await, before + 1);
+    let report = report.json();
+    let safety = report["report"]["safety_file"].as_str().expect("a safety file");
+    let directory = agent.directory().join("safety");
+    let from =
+        ["restore", "--from", safety, "--safety-dir", text(&directory), "--secret-version", "2"];
+    let _ = run_with_kek(&agent, &[&from[..], &flags].concat()).await.success();
+    assert_eq!(vault.get("team/db").await["password"], "bad");
 }

@@ -480,11 +480,8 @@ impl RestorePrinter<'_> {
         };
         let cluster = BackupId::cluster_of(id);
         if let Some(window) = self.window.get() {
-            DeletionWindow::remove_from(line).with_first(window.to_args(cluster))
-        } else if arguments.loss.is_some()
-            || arguments.is_before_deletion() && arguments.vault.to_vault
-        {
-            // One backup may lack the last values of soft-deleted secrets.
+            DeletionWindow::remove_from(line.without("--at")).with_first(window.to_args(cluster))
+        } else if arguments.loss.is_some() {
             line.without("--backup").with(&["--cluster", cluster])
         } else {
             line.without("--at").without("--allow-gap").without("--backup").with(&["--backup", id])

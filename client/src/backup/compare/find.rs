@@ -22,7 +22,6 @@ use sources::history::{NameSearch, RULES, TEXT_BYTES_MAX};
 use super::scan::{ClusterAnswer, require_fully_read};
 use super::versions::{
     Deletions, deletion_args, has_children, match_periods, restorable_index, tracked,
-    with_last_value,
 };
 use crate::backup::items::filter::path_of;
 use crate::backup::items::targets::{self, defined_namespace, object_name};
@@ -456,9 +455,9 @@ impl FindQuery<'_> {
             }
             let deletion =
                 deletions.of_item(runs).into_iter().next().filter(|_| state == "deleted");
-            let last = deletion.as_ref().and_then(|it| it.before(timeline));
+            let before = deletion.as_ref().and_then(|it| it.before(timeline));
             let last =
-                last.or_else(|| Some(live_runs.iter().find(|it| timeline.is_live(it))?.last));
+                before.or_else(|| Some(live_runs.iter().find(|it| timeline.is_live(it))?.last));
             let live = last.and_then(|last| {
                 Some(ItemVersionRun {
                     last,
@@ -466,9 +465,10 @@ impl FindQuery<'_> {
                 })
             });
             let listed = || runs.iter().find(|run| run.change != ItemChangeKind::Deleted);
-            let last_value = live.as_ref().map(|live| with_last_value(runs, live));
-            let Some(run) = last_value.or_else(listed) else { continue };
-            let (restorable, caveat) = restorable_index(timeline, &candidates, run);
+            let Some(run) = live.as_ref().or_else(listed) else { continue };
+            // The command that reverses a deletion finds the last value itself.
+            let later = if before.is_some() { &[][..] } else { &runs[..] };
+            let (restorable, caveat) = restorable_index(timeline, &candidates, run, later);
             let index = restorable.unwrap_or(run.last);
             let contents = defined_namespace(run.item).filter(|_| live.is_some());
             let restore_args = restorable.map(|_| {

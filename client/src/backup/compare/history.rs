@@ -243,7 +243,7 @@ impl HistorySearchResult {
         let states = VersionViewBuilder { options, searched: self, found, ways, zone };
         let deletions = Deletions::of(timeline);
         let views = |runs: &[ItemVersionRun<'_>]| {
-            let mut views = Vec::from_iter(runs.iter().map(|run| states.of(run, &runs[0])));
+            let mut views = Vec::from_iter(runs.iter().map(|run| states.of(run, runs)));
             // The last version of a missing item has the command that `find` and `changes` print too.
             let deleted = deletions.of_item(&deletions.histories.runs[&runs[0].item.key]);
             let deleted =
@@ -484,8 +484,8 @@ struct VersionViewBuilder<'a> {
 }
 
 impl VersionViewBuilder<'_> {
-    /// Builds the view of `version_run`. `newest` is the latest version of the same item.
-    fn of(&self, version_run: &ItemVersionRun<'_>, newest: &ItemVersionRun<'_>) -> ItemVersionView {
+    /// Builds the view of `version_run`. `runs` are all versions of the same item.
+    fn of(&self, version_run: &ItemVersionRun<'_>, runs: &[ItemVersionRun<'_>]) -> ItemVersionView {
         let HistorySearchResult { cluster, timeline, rendered, .. } = self.searched;
         let backup = |index: usize| {
             BackupId::new(cluster, timeline.backups[index].info.sequence).to_string()
@@ -499,12 +499,12 @@ impl VersionViewBuilder<'_> {
         let (or_earlier, local) =
             (timeline.follows_gap(version_run.first), datetime::local(at, self.zone));
         let exists = change != ItemChangeKind::Deleted;
-        let is_other = version_run != newest && newest.change != ItemChangeKind::Deleted;
-        let (restore_args, caveat) = if exists {
-            self.restore_command_with_caveat(version_run, is_other)
-        } else {
-            (None, None)
+        let is_other = *version_run != runs[0] && runs[0].change != ItemChangeKind::Deleted;
+        let (index, caveat) = match exists {
+            true => restorable_index(timeline, &self.ways, version_run, runs),
+            false => (None, None),
         };
+        let restore_args = index.map(|index| self.command(version_run.item, index, is_other));
         let item = version_run.item;
         let namespace = targets::defined_namespace(item)
             .filter(|_| restore_args.is_some() && !targets::is_deleted(item));
@@ -531,16 +531,6 @@ impl VersionViewBuilder<'_> {
             attribution: rendered.map(|it| it.attribution.clone()).unwrap_or_default(),
             told: rendered.cloned().unwrap_or_default(),
         }
-    }
-
-    /// Returns the `restore` arguments for a version, and a caveat about them.
-    fn restore_command_with_caveat(
-        &self,
-        version_run: &ItemVersionRun<'_>,
-        is_other: bool,
-    ) -> (Option<Vec<String>>, Option<String>) {
-        let (index, caveat) = restorable_index(&self.searched.timeline, &self.ways, version_run);
-        (index.map(|index| self.command(version_run.item, index, is_other)), caveat)
     }
 
     /// Returns the `restore` arguments for an item of a backup. `is_other` means that the latest

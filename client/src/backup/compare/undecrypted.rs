@@ -38,8 +38,8 @@ impl<'a> UndecryptedBackups<'a> {
             ),
         };
         plain(&format!(
-            "select the item with --include and --backup {}, and pass that snapshot's unseal keys with \
-             --vault-keys, or its seal key with a --seal-* flag{earlier}",
+            "select the item with --include and --backup {}. Unless another backup has that snapshot's \
+             unseal keys, pass them with --vault-keys, or its seal key with a --seal-* flag{earlier}",
             self.newest.id()
         ))
     }

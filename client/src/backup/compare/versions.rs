@@ -12,7 +12,7 @@ use backup::timeline::{
 };
 use bundle::{Item, ItemKey};
 use source_kubernetes::is_marked_terminating;
-use source_vault::{RestorableVersion, newest_version, version_to_restore};
+use source_vault::{RestorableVersion, version_to_restore};
 
 use super::undecrypted::UndecryptedBackups;
 use crate::backup::deletions::{event_args, item_flags};
@@ -98,27 +98,27 @@ pub(super) fn match_periods<'a, 't>(
     all
 }
 
-/// Returns the run with the last value of an item, given its last `live` one. A version of a secret that was
-/// written and soft-deleted between two backups is only in a later run.
-pub(super) fn with_last_value<'a, 't>(
-    runs: &'a ItemRuns<'t>,
-    live: &'a ItemVersionRun<'t>,
-) -> &'a ItemVersionRun<'t> {
-    let has_later_value = |run: &&ItemVersionRun<'t>| {
-        run.change != ItemChangeKind::Deleted
-            && matches!(version_to_restore(run.item), RestorableVersion::Version(number)
-                if Some(number) > newest_version(live.item))
-    };
-    runs.iter().take_while(|run| run.first < live.last).find(has_later_value).unwrap_or(live)
-}
-
 /// Returns the index of the backup to restore a version from, and a warning about it or the reason
-/// that there is none.
+/// that there is none. No command is offered if the item's `runs` end in undecrypted backups, because
+/// it would pass an older value off as the last.
 pub(super) fn restorable_index(
     timeline: &Timeline,
     candidates: &RestoreCandidateIndex<'_>,
     version_run: &ItemVersionRun<'_>,
+    runs: &ItemRuns<'_>,
 ) -> (Option<usize>, Option<String>) {
+    let mut later = runs.iter().take_while(|it| it.first <= version_run.first);
+    let is_last = !later.clone().any(|it| it.first < version_run.first && timeline.is_live(it));
+    let hiding = later.find_map(|it| {
+        timeline.undecrypted_after(it).filter(|_| is_last && it.change != ItemChangeKind::Deleted)
+    });
+    if let Some(backups) = hiding.map(|period| UndecryptedBackups::of(timeline, &period)) {
+        let (cause, advice) = (backups.cause(), backups.advice());
+        return (
+            None,
+            Some(format!("its last version is unknown: {cause}. To restore it, {advice}")),
+        );
+    }
     let (place, caveat) = match candidates.of(version_run) {
         RestoreCandidate::Complete(place) => (place, None),
         RestoreCandidate::Incomplete(place, reason) => {
@@ -134,10 +134,7 @@ pub(super) fn restorable_index(
     if version_to_restore(version_run.item) == RestorableVersion::Nothing {
         return (None, Some("all of its versions are destroyed".to_owned()));
     }
-    let later = timeline.undecrypted_after(version_run).map(|period| {
-        format!("a later version may exist: {}", UndecryptedBackups::of(timeline, &period).cause())
-    });
-    (Some(place), later.or(caveat))
+    (Some(place), caveat)
 }
 
 /// Returns whether the backup at index `place` has items below the item's path.

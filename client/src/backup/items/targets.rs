@@ -17,8 +17,7 @@ use source_neuvector::is_key;
 use source_neuvector::restore::NeuVectorTarget;
 use source_vault::consul::restore::ConsulTarget;
 use source_vault::restore::VaultTarget;
-use source_vault::{RestorableVersion, version_to_restore};
-pub(crate) use source_vault::{is_identity, newest_version};
+use source_vault::{RestorableVersion, is_identity, version_to_restore};
 pub(crate) use sources::history::is_deleted;
 use vault_format::Product;
 

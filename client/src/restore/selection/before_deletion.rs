@@ -8,7 +8,7 @@ use proto_types::{Code, Sequence, count};
 use super::history::{self, needs_decrypted};
 use super::missing::check_source;
 use crate::backup::compare::undecrypted::UndecryptedBackups;
-use crate::backup::deletions::describe_event;
+use crate::backup::deletions::{DeletionWindow, describe_event};
 use crate::backup::{BackupKey, BackupLocation};
 use crate::datetime::{self, BEFORE_DELETION};
 use crate::restore::RestoreRequest;
@@ -26,6 +26,8 @@ pub struct BackupBeforeDeletion {
     pub cause: String,
     /// Reasons why the user may want another backup.
     pub warnings: Vec<String>,
+    /// Set if a deleted secret has its last value only in a later backup. This window restores it.
+    pub(crate) window: Option<DeletionWindow>,
 }
 
 impl BackupBeforeDeletion {
@@ -70,11 +72,11 @@ pub async fn before_deletion(
     // The last version may be in a backup that lists no items.
     let shown = found.as_ref().map_or(0, |it| it.event.versions[0].shown + 1);
     let periods = timeline.undecrypted_periods();
-    let hiding = periods.iter().find(|period| {
+    let hiding = periods.iter().rfind(|period| {
         let mut statuses = timeline.backups[*period.places.start()].source_statuses.iter();
         let is_usable =
             found.as_ref().is_some_and(|it| it.event.versions.iter().all(|it| it.places.is_some()));
-        period.places.contains(&shown)
+        *period.places.start() <= shown
             && !is_usable
             && statuses.any(|it| it.source == period.source && needs_decrypted(request, it))
     });
@@ -85,13 +87,18 @@ pub async fn before_deletion(
             format!(". For the versions from before that time, pass --backup {}", it.info.id())
         });
         return Err(Error::new(Code::Partial, message).with_remedy(plain(&format!(
-            "instead of --at, {}{}. For a secret that is only soft-deleted, pass --deleted",
+            "instead of --at, {}{}",
             later.advice(),
             earlier.unwrap_or_default()
         ))));
     }
 
-    let mut warnings = Vec::new();
+    let event = found.as_ref().map(|it| &it.event);
+    let window = event
+        .filter(|it| it.versions.iter().any(|it| it.later_value.is_some()))
+        .map(|it| DeletionWindow { since: Some(it.since), until: None, takes_all_groups: true });
+    let later = "some of the secrets were written again after this backup. For their last values, use --deleted";
+    let mut warnings = Vec::from_iter(window.map(|_| later.to_owned()));
     let (place, cause) = match &found {
         Some(found) => {
             let place = found.place.ok_or_else(|| {
@@ -189,5 +196,6 @@ pub async fn before_deletion(
         reason: plain(&format!("{BEFORE_DELETION} is {}, committed {time}: {cause}", chosen.id())),
         cause,
         warnings: warnings.iter().map(|it| plain(it)).collect(),
+        window,
     })
 }

@@ -658,6 +658,9 @@ impl<'a> History<'a> {
         for version in chosen.iter_mut().filter(|it| loss.is_none() && is_spread(it.item)) {
             version.places = version.places.take().map(|it| *it.start()..=*it.start());
         }
+        for version in &mut chosen {
+            version.places = version.later_value.map(|it| it..=it).or(version.places.take());
+        }
         let backups = cover(&chosen);
         view.items = chosen.iter().filter(|it| it.item.kind != ItemKind::Directory).count();
         view.points =

@@ -109,6 +109,7 @@ impl RestoreRequest {
                 },
             )?,
             filter: self.objects.filter()?,
+            revives_deleted: false,
         };
         check_policy(self.on_conflict, &self.targets)?;
         Ok(RestoreOptions {

@@ -61,10 +61,12 @@ pub(crate) async fn other_backups(
             lost.histories.runs.values().filter(|runs| choices.is_empty() && wanted(runs[0].item));
         let runs = runs.flat_map(|runs| lost.histories.live_runs(runs));
         let runs = runs.filter(|it| timeline.is_live(it) && lost.is_selected(it.item));
-        let places =
-            runs.map(|it| (own.clamp(it.last, it.first), it.item)).filter(|it| it.0 != own);
-        if let Some((place, item)) = places.min_by_key(|it| it.0.abs_diff(own)) {
-            let what = format!("which has {}", path_of(item));
+        let places = runs.map(|it| (own.clamp(it.last, it.first), it)).filter(|it| it.0 != own);
+        if let Some((place, run)) = places.min_by_key(|it| it.0.abs_diff(own)) {
+            let later = timeline
+                .undecrypted_after(&run)
+                .map_or("", |_| ", but perhaps not its last version");
+            let what = format!("which has {}{later}", path_of(run.item));
             choices.push(context.backup_choice(
                 ChoiceReason::Deletion,
                 &timeline.backups[place].info,

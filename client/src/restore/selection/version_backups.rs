@@ -205,7 +205,7 @@ fn server_options(
     };
     let mut options = context.options.clone();
     options.choice.sources = Some([source.to_owned()].into());
-    options.choice.include = exact(&own)?;
+    (options.choice.include, options.choice.revives_deleted) = (exact(&own)?, true);
     // A pattern also matches the items below its path.
     others.retain(|it| options.choice.include.matches(&it.key.path));
     (options.choice.exclude, options.choice.filter) = (exact(&others)?, None);

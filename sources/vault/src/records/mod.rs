@@ -148,10 +148,17 @@ pub fn version_to_restore(item: &Item) -> RestorableVersion {
     about.strip_prefix(VERSIONS).map_or(RestorableVersion::Whole, restorable)
 }
 
-/// Returns the number of the newest version of a KV v2 secret, even if that version is deleted.
-pub fn newest_version(item: &Item) -> Option<u64> {
+/// Returns the newest version of a KV v2 secret that still has its data, even if it is soft-deleted, and
+/// whether it is the newest of all.
+pub fn last_version(item: &Item) -> Option<(u64, bool)> {
     let about = backup::items::records::record_summary(item).filter(|_| is_secret(item))?;
-    about.strip_prefix(VERSIONS)?.rsplit([' ', '-']).find_map(|it| it.parse().ok())
+    last_with_data(about.strip_prefix(VERSIONS)?)
+}
+
+fn last_with_data(versions: &str) -> Option<(u64, bool)> {
+    let mut runs = versions.rsplit(", ").enumerate();
+    let (later, run) = runs.find(|it| !it.1.ends_with(KvVersionState::Destroyed.as_str()))?;
+    Some((run.split(' ').next()?.rsplit('-').next()?.parse().ok()?, later == 0))
 }
 
 /// Parses the output of [`KvSecret::versions_text`].
@@ -159,9 +166,8 @@ fn restorable(versions: &str) -> RestorableVersion {
     if versions.ends_with(|last: char| last.is_ascii_digit()) {
         return RestorableVersion::Whole;
     }
-    let run = versions.rsplit(", ").find(|run| !run.ends_with(KvVersionState::Destroyed.as_str()));
-    let number = run.and_then(|run| run.split(' ').next()?.rsplit('-').next()?.parse().ok());
-    number.map_or(RestorableVersion::Nothing, RestorableVersion::Version)
+    last_with_data(versions)
+        .map_or(RestorableVersion::Nothing, |it| RestorableVersion::Version(it.0))
 }
 
 fn mount_record(mount: &VaultMount) -> SnapshotEntryRecord {

@@ -13,7 +13,7 @@ use vault_format::vault::{SealKey, UnsealKeySet, VaultOutline};
 use super::super::api::{Canary, VaultEndpoints, VaultSealStatus};
 use super::super::cluster::VaultKubernetesAccess;
 use super::super::key_file::KeyFile;
-use super::VaultTarget;
+use super::{OtherKeyFiles, VaultTarget};
 
 pub(super) struct VaultConnection {
     pub(super) nodes: VaultEndpoints,
@@ -76,8 +76,12 @@ impl VaultConnection {
         }
         let nodes = nodes(vault, &source.origin, cluster.as_ref(), needs_cluster).await?;
         let file = source.file(KEYS).await?;
-        let backup_keys: KeyFile =
-            file.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
+        let others = source.backup.external_keys().get::<OtherKeyFiles>();
+        let others = others.and_then(|it| it.0.get(source.origin.generation.as_ref()?));
+        let files = file.iter().chain(others.into_iter().flatten());
+        let mut files = files.filter_map(|bytes| serde_json::from_slice::<KeyFile>(bytes).ok());
+        let backup_keys = files.next().unwrap_or_default();
+        let other_shares = Vec::from_iter(files.flat_map(|it| it.keys("a later backup").shares));
         let (mut of_unsealer, mut of_binding) = (None, None);
         if let Some(cluster) = &cluster {
             of_unsealer = cluster.keys_now().await.map_err(|failure| cluster_error(&failure))?;
@@ -98,6 +102,7 @@ impl VaultConnection {
         keys.seal = seal.filter(|_| keys.shares.is_empty()).cloned();
         keys.extend(vault.keys.clone());
         keys.extend(of_unsealer.clone().unwrap_or_default());
+        keys.shares.extend(other_shares);
         let is_undo = source.backup.is_safety_file()
             && vault.may_be_another
             && vault.addresses.is_empty()

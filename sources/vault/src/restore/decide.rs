@@ -1,5 +1,8 @@
 //! Decides how to restore one Vault secret by comparing its backed-up and live state. Performs no
 //! I/O.
+//!
+//! There are three operations: replay a missing path, undelete a version that Vault still has, or add
+//! one version. The settings of an existing secret change only to those of the backup, and stay so.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +10,9 @@ use backup::restore::{ConflictPolicy, OmissionReason, RestoreAction};
 use serde_json::Value;
 use serde_json::value::RawValue;
 use source_http::ServerPlanEntry;
-use vault_format::vault::{KvSecret, KvSettings, KvVersionState, field_changes, is_same};
+use vault_format::vault::{
+    KvSecret, KvSecretVersion, KvSettings, KvVersionState, field_changes, is_same,
+};
 
 use crate::records::REPLAY_MARKER;
 
@@ -18,8 +23,9 @@ const REPLAYED_MAX: u64 = 256;
 /// The number of versions that Vault keeps if neither the secret nor its engine has a limit.
 const DEFAULT_MAX_VERSIONS: u32 = 10;
 
-/// The reason for restoring a value without its metadata.
-pub(super) const KEEPS_METADATA: &str = "the latest version is deleted; the newer metadata is kept";
+/// The step that keeps Vault from deleting a restored value.
+pub(super) const REMOVE_EXPIRY: &str =
+    "remove delete_version_after from the secret's metadata and its engine's config";
 
 /// The live state of a secret in Vault.
 #[derive(Clone, Default)]
@@ -33,10 +39,12 @@ pub(super) struct LiveKvSecret {
     /// Version retention settings. `None` if the secret has no metadata or the token cannot read
     /// it.
     pub(super) keeping: Option<KvSettings>,
-    /// The number of versions that the metadata lists.
-    pub(super) versions: u64,
-    /// The engine's `max_versions`, if it is known.
-    pub(super) engine_max_versions: Option<u32>,
+    /// The versions without their data, oldest first. Only the current one, unless `keeping` is known.
+    pub(super) versions: Vec<KvSecretVersion>,
+    /// The engine's settings, if the token can read them.
+    pub(super) engine: Option<KvSettings>,
+    /// Whether the current version is deleted, and the token may undelete it.
+    pub(super) may_undelete: bool,
     /// Whether the engine returns every number as the nearest float, regardless of the stored
     /// value.
     pub(super) is_rounded: bool,
@@ -77,13 +85,34 @@ impl LiveKvSecret {
         }
     }
 
-    /// Returns whether a replay of `secret` was interrupted, and no value was written since.
-    fn is_partial_replay_of(&self, secret: &KvSecret) -> bool {
+    /// Returns whether the path is missing, or a replay of `secret` was interrupted and no value was
+    /// written since.
+    fn is_replayable(&self, secret: &KvSecret) -> bool {
         let empty = RawValue::from_string("{}".to_owned()).unwrap_or_default();
         let written = secret.version(Some(self.current)).and_then(|of| of.data.as_deref());
-        self.custom_metadata.contains_key(REPLAY_MARKER)
-            && self.current <= secret.current
-            && self.has_data(written.or(Some(&empty)))
+        let is_marked = self.custom_metadata.contains_key(REPLAY_MARKER);
+        match self.current {
+            0 => self.data.is_none() && (is_marked || self.keeping.is_none()),
+            _ => {
+                is_marked
+                    && self.current <= secret.current
+                    && self.has_data(written.or(Some(&empty)))
+            }
+        }
+    }
+
+    /// Returns the backup's copy of a live version, if it has the data. Numbers restart when a secret is
+    /// removed, so the creation time must match too.
+    pub(super) fn copy_in<'s>(
+        &self,
+        secret: &'s KvSecret,
+        number: u64,
+    ) -> Option<&'s KvSecretVersion> {
+        let own = self.versions.iter().find(|it| it.number == number)?;
+        let created = own.created_ms.filter(|_| own.state != KvVersionState::Destroyed)?;
+        secret
+            .version(Some(number))
+            .filter(|it| it.created_ms == Some(created) && it.data.is_some())
     }
 
     /// Returns whether Vault will delete the value, although it would have kept the backed-up one.
@@ -91,25 +120,27 @@ impl LiveKvSecret {
         self.is_expiring && secret.version(version).is_some_and(|it| !it.is_expiring)
     }
 
-    /// Returns whether the value expires, and the live settings give it less time than `settings`.
-    fn expires_sooner_than(&self, settings: KvSettings) -> bool {
-        let now = self.keeping.map_or(0, |it| it.delete_version_after);
-        self.is_expiring && now != 0 && !(1..=now).contains(&settings.delete_version_after)
+    /// Returns whether it is known which versions a write drops.
+    pub(super) fn has_known_limit(&self) -> bool {
+        self.keeping.is_some() && self.engine.is_some()
     }
 
-    /// Returns the number of versions that Vault is certain to keep with these settings.
-    fn version_limit(&self, settings: KvSettings) -> u32 {
-        match settings.max_versions.max(self.engine_max_versions.unwrap_or(1)) {
+    /// Returns the versions with data that the next write is known to drop, if the secret has these settings.
+    pub(super) fn dropped_with(&self, settings: KvSettings) -> Vec<KvSecretVersion> {
+        let limit = match settings.max_versions.max(self.engine.unwrap_or_default().max_versions) {
             0 => DEFAULT_MAX_VERSIONS,
             limit => limit,
-        }
-    }
-
-    /// Returns whether `settings` would drop versions that the live settings keep.
-    pub(super) fn loses_versions_with(&self, settings: KvSettings) -> bool {
-        let limit = self.version_limit(settings);
-        self.versions >= u64::from(limit)
-            && self.keeping.is_some_and(|now| limit < self.version_limit(now))
+        };
+        let is_dropped = |it: &&KvSecretVersion| {
+            it.number + u64::from(limit) <= self.current + 1
+                && it.state != KvVersionState::Destroyed
+        };
+        self.versions
+            .iter()
+            .filter(|_| self.has_known_limit())
+            .filter(is_dropped)
+            .cloned()
+            .collect()
     }
 
     /// Lists the parts of the live metadata that are known to differ from `secret`.
@@ -134,11 +165,10 @@ pub(super) enum KvWrite {
     },
     Delete(Vec<u64>),
     Destroy(Vec<u64>),
-    /// Sets temporary retention settings and [`REPLAY_MARKER`] while the versions are written, if
-    /// the token is allowed to.
+    Undelete(u64),
+    /// Gives a missing path the settings and the [`REPLAY_MARKER`] for its replay, if the token is
+    /// allowed to.
     Meanwhile(KvSettings),
-    /// Sets only the retention settings, if the token is allowed to.
-    Settings(KvSettings),
     /// Reverts `Meanwhile`, if the token is allowed to.
     Finish,
     /// Writes the custom metadata and the version retention settings.
@@ -153,6 +183,8 @@ pub(super) struct SecretRestoreDecision {
     /// The oldest replayed version that has a value. An engine that keeps fewer versions drops it
     /// first.
     pub(super) oldest: Option<u64>,
+    /// The live versions that the new one displaces, without their data.
+    pub(super) dropped: Vec<KvSecretVersion>,
 }
 
 /// Decides how to restore a secret. `version` is the requested version, and `is_versioned` is
@@ -170,6 +202,7 @@ pub(super) fn decide(
         writes: Vec::new(),
         has_metadata,
         oldest: None,
+        dropped: Vec::new(),
     };
     let left_out = |reason: &str| {
         let mut decision = only(RestoreAction::Skip, reason);
@@ -210,89 +243,104 @@ pub(super) fn decide(
             ));
         }
     };
-    let data = wanted.data.as_deref();
-    let mut other_metadata =
-        if has_metadata { live.metadata_differences(secret) } else { Vec::new() };
-    // No conflict, safety file or undo covers the metadata of a deleted value, so it stays.
-    let keeps_metadata =
-        live.data.is_none() && live.current > 0 && !live.is_damaged && !other_metadata.is_empty();
-    let mut writes = Vec::new();
-    let has_settings = is_versioned && secret.kv_version == 2;
-    let has_new_expiry = has_settings
-        && live.data.is_some()
-        && (live.expires_unlike(secret, version)
-            || has_metadata && live.expires_sooner_than(secret.keeping));
-    if !live.has_data(data) || has_new_expiry {
-        writes.push(KvWrite::Data { version: wanted.number, after: live.current });
-        // The live settings must neither give the new version an expiry, nor make it displace others.
-        if let Some(now) = live.keeping.filter(|_| has_settings) {
-            let delete_version_after =
-                if wanted.is_expiring { secret.keeping.delete_version_after } else { 0 };
-            let limit = live.version_limit(now);
-            if now.delete_version_after != delete_version_after || live.versions >= u64::from(limit)
-            {
-                // These settings stay if the restore is killed, so they never keep fewer versions.
-                let needed = u32::try_from(live.current + 1).unwrap_or(u32::MAX);
-                let max_versions = needed.max(limit).max(DEFAULT_MAX_VERSIONS);
-                writes.insert(
-                    0,
-                    KvWrite::Settings(KvSettings { max_versions, delete_version_after, ..now }),
-                );
-                writes.extend(
-                    (keeps_metadata || other_metadata.is_empty()).then_some(KvWrite::Settings(now)),
-                );
-            }
-        }
+    let (data, now) = (wanted.data.as_deref(), live.keeping.unwrap_or_default());
+    let mut other = if has_metadata { live.metadata_differences(secret) } else { Vec::new() };
+    let has_new_expiry = secret.kv_version == 2
+        && live.is_expiring
+        && (!wanted.is_expiring
+            || !other.is_empty()
+                && now.delete_version_after != secret.keeping.delete_version_after);
+    let has_value = live.has_data(data) && !has_new_expiry;
+    if has_value && other.is_empty() {
+        return only(RestoreAction::Unchanged, "matches the backup");
     }
-    writes.extend(other_metadata.first().filter(|_| !keeps_metadata).map(|_| KvWrite::Metadata));
-    other_metadata.extend(has_new_expiry.then(|| "deletion time".to_owned()));
-    let mut decision = match (&live.data, live.current) {
-        _ if writes.is_empty() => only(RestoreAction::Unchanged, "matches the backup"),
-        (data, current)
-            if has_metadata
-                && secret.current <= REPLAYED_MAX
-                && (current == 0 && data.is_none() || live.is_partial_replay_of(secret)) =>
-        {
-            writes = replay(secret, live);
-            let reason = match current {
-                0 => "missing; restored with its versions",
-                _ => "an interrupted restore is resumed",
-            };
-            let oldest = secret.versions.iter().find(|of| of.data.is_some()).map(|of| of.number);
-            SecretRestoreDecision { oldest, ..only(RestoreAction::Create, reason) }
+    let is_replay = has_metadata && secret.current <= REPLAYED_MAX && live.is_replayable(secret);
+    let is_deleted = live.data.is_none() && live.current > 0 && !live.is_damaged;
+    let is_undeleted = !is_replay
+        && live.may_undelete
+        && wanted.number == live.current
+        && live.copy_in(secret, live.current).is_some();
+    let (action, reason) = match &live.data {
+        _ if is_replay && live.current > 0 => {
+            (RestoreAction::Create, "an interrupted restore is resumed")
         }
-        (None, _) if live.is_damaged => only(RestoreAction::Create, "damaged in Vault"),
-        (None, 0) => only(RestoreAction::Create, "missing"),
-        (None, _) if keeps_metadata => SecretRestoreDecision {
-            has_metadata: false,
-            ..only(RestoreAction::Create, KEEPS_METADATA)
-        },
-        (None, _) => only(RestoreAction::Create, "the latest version is deleted"),
-        (Some(_), _) => {
-            let (mut decision, [now, wanted]) =
-                (only(ServerPlanEntry::by_policy(policy), "differs"), live.comparable_data(data));
-            let fields = field_changes(now.as_deref(), wanted.as_deref(), false).into_iter();
-            let fields = fields.map(|of| format!("{} {}", of.field, of.change));
-            decision.line.changes = fields.chain(other_metadata).collect();
-            decision
-        }
+        _ if is_replay => (RestoreAction::Create, "missing; restored with its versions"),
+        None if live.is_damaged => (RestoreAction::Create, "damaged in Vault"),
+        None if is_undeleted => (RestoreAction::Create, "deleted; its version is undeleted"),
+        None if is_deleted => (RestoreAction::Create, "the latest version is deleted"),
+        None => (RestoreAction::Create, "missing"),
+        Some(_) => (ServerPlanEntry::by_policy(policy), "differs"),
     };
+    let mut decision = only(action, reason);
     decision.line.bytes = data.map_or(0, |data| data.get().len() as u64);
-    decision.writes = if decision.line.action.writes() { writes } else { Vec::new() };
+    // No conflict, safety file or undo covers the metadata of a deleted value, so it stays.
+    decision.has_metadata &= is_replay || !is_deleted || other.is_empty();
+    let sets_metadata = decision.has_metadata && !other.is_empty();
+    if action != RestoreAction::Create {
+        let [old, new] = live.comparable_data(data);
+        let fields = field_changes(old.as_deref(), new.as_deref(), false).into_iter();
+        other.extend(has_new_expiry.then(|| "deletion time".to_owned()));
+        decision.line.changes =
+            fields.map(|of| format!("{} {}", of.field, of.change)).chain(other).collect();
+    }
+    if !action.writes() {
+        return decision;
+    }
+
+    // The backup's settings go first if they suit the new version better than the live ones.
+    let expiry = if wanted.is_expiring { secret.keeping.delete_version_after } else { 0 };
+    let harm = |it: KvSettings| (it.delete_version_after != expiry, live.dropped_with(it).len());
+    let is_first = sets_metadata && live.keeping.is_some() && harm(secret.keeping) < harm(now);
+    let settings = if is_first { secret.keeping } else { now };
+    let expires = live.engine.is_some_and(|it| it.delete_version_after != 0)
+        || !is_replay && settings.delete_version_after != 0;
+    if expires && !has_value && !wanted.is_expiring {
+        return only(
+            RestoreAction::Refused,
+            &format!("Vault would delete the value; {REMOVE_EXPIRY}"),
+        );
+    }
+    if is_replay {
+        decision.oldest = secret.versions.iter().find(|of| of.data.is_some()).map(|of| of.number);
+        decision.writes = replay(secret, live);
+        return decision;
+    }
+    if is_undeleted {
+        decision.writes.push(KvWrite::Undelete(wanted.number));
+    } else if !has_value {
+        decision.writes.push(KvWrite::Data { version: wanted.number, after: live.current });
+        decision.dropped = live.dropped_with(settings);
+    }
+    if sets_metadata {
+        decision.writes.insert(if is_first { 0 } else { decision.writes.len() }, KvWrite::Metadata);
+    }
+    for KvSecretVersion { number, state, .. } in &decision.dropped {
+        if *state == KvVersionState::Deleted && live.copy_in(secret, *number).is_none() {
+            let reason = format!(
+                "max_versions would drop the deleted version {number}, which cannot be saved; raise \
+                 the secret's max_versions, or undelete or destroy that version"
+            );
+            return only(RestoreAction::Refused, &reason);
+        }
+        decision.line.changes.push(format!("version {number} dropped"));
+    }
     decision
 }
 
-/// Returns `later` as it was before its last readable version was deleted, if that version is newer
-/// than the value of `secret`.
-pub(super) fn with_last_value(secret: &KvSecret, mut later: KvSecret) -> Option<KvSecret> {
-    let own = secret.version(None)?;
-    let index = later.versions.iter().rposition(|version| version.data.is_some())?;
-    later.versions.truncate(index + 1);
-    let last = later.versions.last_mut().filter(|last| last.created_ms > own.created_ms)?;
-    last.state = KvVersionState::There;
-    last.is_expiring = own.is_expiring || later.keeping.delete_version_after != 0;
-    let current = last.number;
-    Some(KvSecret { current, mount: secret.mount.clone(), ..later })
+/// Prepares a secret whose engine had these settings. With `revives`, it becomes as it was before its last
+/// version with data was deleted. Returns whether a later version was destroyed.
+pub(super) fn prepare(secret: &mut KvSecret, engine: KvSettings, revives: bool) -> bool {
+    // A deletion hides whether the version had an expiry.
+    let had_expiry = secret.keeping.delete_version_after != 0 || engine.delete_version_after != 0;
+    let deleted = secret.versions.iter_mut().filter(|it| it.state == KvVersionState::Deleted);
+    deleted.for_each(|it| it.is_expiring = had_expiry);
+    let last = secret.versions.iter().rposition(|it| revives && it.data.is_some());
+    let Some(last) = last else { return false };
+    let has_destroyed = last + 1 < secret.versions.len();
+    secret.versions.truncate(last + 1);
+    secret.versions[last].state = KvVersionState::There;
+    secret.current = secret.versions[last].number;
+    has_destroyed
 }
 
 /// Returns the writes that recreate the missing versions under their original numbers. The newest
@@ -332,9 +380,10 @@ fn replay(secret: &KvSecret, live: &LiveKvSecret) -> Vec<KvWrite> {
 }
 
 #[cfg(test)]
-mod tests {
-    use vault_format::vault::KvSecretVersion;
+mod model_tests;
 
+#[cfg(test)]
+mod tests {
     use super::*;
 
     fn data(text: &str) -> Option<Box<RawValue>> {
@@ -359,43 +408,12 @@ mod tests {
     }
 
     #[test]
-    fn vault_no_version_limit_drops_history_during_a_write() {
-        let secret = secret(&[KvVersionState::There]);
-        let settings = |max_versions| KvSettings { max_versions, ..KvSettings::default() };
-        // The limits of the secret and its engine, and whether the backup's limit is lower and reached.
-        for (own, engine_max_versions, versions, is_raised, is_lowered) in [
-            (0, Some(0), 9, false, false),
-            (0, Some(0), 10, true, false),
-            (0, Some(1), 5, true, false),
-            (0, None, 5, true, false),
-            (1, Some(0), 5, true, false),
-            (50, Some(0), 9, false, false),
-            (50, Some(0), 20, false, true),
-            (50, Some(100), 20, false, false),
-        ] {
-            let live = LiveKvSecret {
-                current: 20,
-                data: data("9"),
-                keeping: Some(settings(own)),
-                versions,
-                engine_max_versions,
-                ..LiveKvSecret::default()
-            };
-            let case = (own, engine_max_versions, versions);
-            let writes =
-                decide(("secret/a", &secret), None, &live, true, ConflictPolicy::Overwrite).writes;
-            assert_eq!(writes[0] == KvWrite::Settings(settings(21)), is_raised, "{case:?}");
-            assert_eq!(live.loses_versions_with(secret.keeping), is_lowered, "{case:?}");
-        }
-    }
-
-    #[test]
-    fn vault_an_equal_value_that_expires_sooner_is_written_again() {
+    fn vault_an_equal_value_with_another_expiry_is_written_again() {
         let settings =
             |delete_version_after| KvSettings { delete_version_after, ..KvSettings::default() };
         let mut secret = KvSecret { keeping: settings(1000), ..secret(&[KvVersionState::There]) };
         secret.versions[0].is_expiring = true;
-        for (seconds, is_written) in [(10, true), (1000, false), (2000, false)] {
+        for (seconds, is_written) in [(10, true), (1000, false), (2000, true)] {
             let live = LiveKvSecret {
                 current: 3,
                 data: data("2"),

@@ -10,7 +10,8 @@ use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use source_http::{ServerClient, ServerError, ServerResponse, Token, WriteFailure};
 use vault_format::vault::{
-    ConfigFields, KvSecret, KvSettings, VaultMount, VaultSealConfig, config_changes,
+    ConfigFields, KvSecret, KvSecretVersion, KvSettings, KvVersionState, VaultMount,
+    VaultSealConfig, config_changes,
 };
 
 use super::decide::{KvWrite, LiveKvSecret};
@@ -55,8 +56,8 @@ pub(super) enum LiveMountState {
     Engine {
         path: String,
         is_versioned: bool,
-        /// The engine's own setting, if the token can read it.
-        max_versions: Option<u32>,
+        /// The engine's own settings, if the token can read them.
+        settings: Option<KvSettings>,
     },
     Nothing,
     /// The path cannot be written, for the given reason.
@@ -76,10 +77,30 @@ struct KvVersionedData {
 
 #[derive(Deserialize)]
 struct KvVersionMetadata {
+    #[serde(default)]
     version: u64,
     #[serde(default)]
+    created_time: String,
+    #[serde(default)]
     deletion_time: String,
+    #[serde(default)]
+    destroyed: bool,
     custom_metadata: Option<BTreeMap<String, String>>,
+}
+
+impl KvVersionMetadata {
+    fn of(&self, number: u64) -> KvSecretVersion {
+        let [created, deleted] = [&self.created_time, &self.deletion_time]
+            .map(|time| time.parse::<jiff::Timestamp>().ok());
+        let state = match deleted {
+            _ if self.destroyed => KvVersionState::Destroyed,
+            Some(time) if time <= jiff::Timestamp::now() => KvVersionState::Deleted,
+            _ => KvVersionState::There,
+        };
+        let created_ms = created.and_then(|time| time.as_millisecond().try_into().ok());
+        let is_expiring = state == KvVersionState::There && deleted.is_some();
+        KvSecretVersion { number, created_ms, state, is_expiring, data: None }
+    }
 }
 
 #[derive(Deserialize)]
@@ -91,8 +112,7 @@ struct KvSecretSettings {
     metadata_cas_required: bool,
     #[serde(default)]
     current_version: u64,
-    #[serde(default)]
-    versions: Value,
+    versions: Option<BTreeMap<u64, KvVersionMetadata>>,
     custom_metadata: Option<BTreeMap<String, String>>,
 }
 
@@ -141,7 +161,9 @@ fn settings_json(settings: KvSettings) -> Value {
 
 impl KvSecretSettings {
     fn keeping(&self) -> KvSettings {
-        let after = parse_vault_duration(&self.delete_version_after).unwrap_or_default();
+        // A negative duration turns the expiry off.
+        let after = Some(self.delete_version_after.as_str()).filter(|it| !it.starts_with('-'));
+        let after = after.and_then(parse_vault_duration).unwrap_or_default();
         KvSettings {
             max_versions: self.max_versions,
             cas_required: self.cas_required,
@@ -245,12 +267,15 @@ impl KvClient {
             true => {
                 let is_versioned = data["options"]["version"] == "2";
                 let config = match is_versioned {
-                    true => self.data(&format!("{path}config")).await.ok().flatten(),
+                    true => self.get(&format!("{path}config")).await.ok(),
                     false => None,
                 };
-                let max_versions =
-                    config.and_then(|it| u32::try_from(it["max_versions"].as_u64()?).ok());
-                LiveMountState::Engine { path, is_versioned, max_versions }
+                let config = config.and_then(|it| it.json::<KvResponse<KvSecretSettings>>().ok());
+                LiveMountState::Engine {
+                    path,
+                    is_versioned,
+                    settings: config.map(|it| it.data.keeping()),
+                }
             }
             false => LiveMountState::Unfit(format!("{path} is now a mount of type {engine}")),
         })
@@ -319,7 +344,8 @@ impl KvClient {
         let found = if live.is_damaged { None } else { found? };
         if let Some(KvResponse { data: KvVersionedData { data, metadata } }) = found {
             (live.current, live.data) = (metadata.version, data);
-            live.is_expiring = !metadata.deletion_time.is_empty();
+            live.is_expiring = live.data.is_some() && !metadata.deletion_time.is_empty();
+            live.versions = vec![metadata.of(metadata.version)];
             live.custom_metadata = metadata.custom_metadata.unwrap_or_default();
         }
         if place.is_versioned {
@@ -327,7 +353,7 @@ impl KvClient {
             if !answer.status.is_client_error() {
                 let KvResponse::<KvSecretSettings> { data } = answer.json()?;
                 live.keeping = Some(data.keeping());
-                live.versions = data.versions.as_object().map_or(0, |all| all.len() as u64);
+                live.versions = data.versions.iter().flatten().map(|(at, it)| it.of(*at)).collect();
                 if live.is_damaged {
                     live.current = data.current_version;
                 }
@@ -356,19 +382,20 @@ impl KvClient {
         Ok(self.delete_path(&place.api_path("data")).await?)
     }
 
-    /// Returns whether the engine still has this version of a secret, even if it is deleted.
-    pub(super) async fn has_version(
+    /// Returns `None` if the engine no longer has this version of a secret, and else its data, unless it is deleted.
+    pub(super) async fn version(
         &self,
         place: &KvSecretLocation,
         version: u64,
-    ) -> Result<bool, ServerError> {
+    ) -> Result<Option<Option<Box<RawValue>>>, ServerError> {
         let request =
             self.server.request(http::Method::GET, &place.api_path("data"), Some(&self.token));
         let answer = request.query("version", version).send().await?;
-        match answer.is_not_found() {
-            true => Ok(answer.body::<KvResponse<KvVersionedData>>().is_ok()),
-            false => answer.ok().map(|_| true),
-        }
+        let found: Option<KvResponse<KvVersionedData>> = match answer.is_not_found() {
+            true => answer.body().ok(),
+            false => Some(answer.json()?),
+        };
+        Ok(found.map(|it| it.data.data))
     }
 
     /// Writes a version on top of version `after`. If Vault refuses the check-and-set, the secret
@@ -407,9 +434,7 @@ impl KvClient {
         custom: Value,
     ) -> Result<(), ServerError> {
         let (path, mut body) = (place.api_path("metadata"), settings_json(settings));
-        if !custom.is_null() {
-            body["custom_metadata"] = custom;
-        }
+        body["custom_metadata"] = custom;
         let needs_cas = |error: &ServerError| {
             mentions(error, "check-and-set") || mentions(error, "metadata_cas ")
         };
@@ -448,18 +473,19 @@ impl KvClient {
             KvWrite::Destroy(versions) => {
                 self.post(&place.api_path("destroy"), &json!({"versions": versions})).await
             }
+            KvWrite::Undelete(version) => {
+                self.post(&place.api_path("undelete"), &json!({"versions": [version]})).await
+            }
             KvWrite::Meanwhile(keeping) => {
                 let marker =
                     json!({REPLAY_MARKER: "the value may be outdated; repeat the restore"});
                 self.write_metadata(place, *keeping, marker).await
             }
-            KvWrite::Settings(keeping) => self.write_metadata(place, *keeping, Value::Null).await,
             KvWrite::Metadata | KvWrite::Finish => {
                 self.write_metadata(place, secret.keeping, json!(secret.custom_metadata)).await
             }
         };
-        let is_optional =
-            matches!(write, KvWrite::Meanwhile(_) | KvWrite::Settings(_) | KvWrite::Finish);
+        let is_optional = matches!(write, KvWrite::Meanwhile(_) | KvWrite::Finish);
         match done {
             Err(error) if is_optional && error.is_forbidden() => Ok(()),
             done => Ok(done?),

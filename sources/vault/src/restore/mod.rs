@@ -15,6 +15,7 @@ mod state;
 mod stuck_nodes;
 mod unsupported;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use backup::opened::OpenedBackup;
@@ -55,6 +56,11 @@ pub struct VaultTarget {
     /// Whether a full restore may delete the pod of a stuck KubeVault node.
     pub may_restart_pods: bool,
 }
+
+/// The key files from a cluster's other backups, by the generation of the snapshot that is restored. The
+/// first file suits it best. A restore looks for them among the backup's external keys.
+#[derive(Default)]
+pub struct OtherKeyFiles(pub BTreeMap<String, Vec<Zeroizing<Vec<u8>>>>);
 
 fn is_vault_origin(origin: &SnapshotOrigin) -> bool {
     !origin.vault.is_empty()

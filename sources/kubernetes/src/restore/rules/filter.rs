@@ -134,6 +134,7 @@ mod tests {
                     exclude: Patterns::for_exclusion(exclude).unwrap(),
                     filter: (!filter.is_empty())
                         .then(|| Arc::new(filter) as Arc<dyn RestoreFilter>),
+                    revives_deleted: false,
                 };
                 choice.unmatched_flags_among(
                     backup.items.iter().filter(|item| choice.matches_name(item)).collect(),

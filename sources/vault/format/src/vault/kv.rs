@@ -24,8 +24,6 @@ struct KvKeyMetadata {
     versions: BTreeMap<u64, VersionMetadata>,
     #[prost(uint64, tag = "3")]
     current: u64,
-    #[prost(message, optional, tag = "5")]
-    created: Option<Timestamp>,
     #[prost(message, optional, tag = "6")]
     updated: Option<Timestamp>,
     #[prost(uint32, tag = "7")]
@@ -131,7 +129,6 @@ pub(super) fn metadata(
             found.delete_version_after,
             found.metadata_cas_required,
         ),
-        created_ms: found.created.and_then(millis),
         updated_ms: found.updated.and_then(millis),
         mark: crate::ContentFingerprint::default(),
         value_mark: None,

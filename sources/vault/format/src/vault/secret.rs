@@ -72,9 +72,6 @@ pub struct KvSecret {
     pub custom_metadata: BTreeMap<String, String>,
     /// Per-secret settings. Unset values are inherited from the engine.
     pub keeping: KvSettings,
-    /// Creation time in Unix milliseconds, which distinguishes a secret from a later one at its path.
-    #[serde(skip)]
-    pub created_ms: Option<u64>,
     /// Last modification time in Unix milliseconds.
     pub updated_ms: Option<u64>,
     /// Fingerprint of the whole secret, including its values.

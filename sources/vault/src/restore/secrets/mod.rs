@@ -5,19 +5,15 @@
 mod plan;
 mod selection;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use backup::opened::OpenedBackup;
-use backup::patterns::Patterns;
 use backup::restore::{
     FailureReason, ItemDifference, ItemOutcome, ItemReport, JournalRecord, PlannedItemView,
     RestoreAction, RestoreRun, RestoreStep, ReviewedState, SafetyCopy, SafetyFile, TargetReport,
     TargetRestore, WriteLog, WriteResult,
 };
-use backup::text::escape::plain;
-use bundle::{Item, ItemKey};
 use futures::future::LocalBoxFuture;
-use futures::stream::{self, StreamExt};
+use futures::stream::{self, StreamExt, TryStreamExt};
 use serde_json::value::RawValue;
 use source_http::{
     BackedUpSource, KEYS, ServerError, ServerPlanEntry, SnapshotSource, WriteFailure,
@@ -28,14 +24,12 @@ use vault_format::vault::{
 use zeroize::Zeroizing;
 
 pub(super) use self::plan::plan;
-use self::selection::{SelectedSecrets, read_selected_secrets};
+use self::selection::SelectedSecrets;
 use super::config_items::{self, PlannedConfigItem};
 use super::connection::{OTHER_NODES, VaultConnection};
-use super::decide::{
-    KEEPS_METADATA, KvWrite, LiveKvSecret, SecretRestoreDecision, decide, with_last_value,
-};
-use super::kv::{KvClient, KvSecretLocation, KvWriteError};
-use super::{KIND, VaultTarget, is_vault_origin, list};
+use super::decide::{KvWrite, LiveKvSecret, REMOVE_EXPIRY, SecretRestoreDecision};
+use super::kv::{KvClient, KvSecretLocation, KvWriteError, is_damaged};
+use super::{KIND, list};
 use crate::records;
 
 /// File that a safety file contains instead of a snapshot.
@@ -47,13 +41,12 @@ struct PlannedSecret {
     place: KvSecretLocation,
     live: LiveKvSecret,
     decision: SecretRestoreDecision,
-    /// Whether a later backup lists a newer version, but lacks its data.
+    /// Whether the backup lists a later version, which was destroyed.
     has_lost_version: bool,
     failure: Option<WriteFailure>,
 }
 
 pub(super) struct VaultSecretsRestore<'p> {
-    vault: &'p VaultTarget,
     source: BackedUpSource<'p>,
     connection: VaultConnection,
     kv: KvClient,
@@ -76,8 +69,9 @@ pub(super) struct VaultSecretsRestore<'p> {
 impl PlannedSecret {
     /// Returns the path, and a secret with one version and the live metadata.
     fn with_data(&self, data: Option<Box<RawValue>>) -> (String, KvSecret) {
-        let (number, state) = (self.live.current.max(1), KvVersionState::There);
-        let is_expiring = self.live.is_expiring && self.live.data.is_some();
+        let number = self.live.current.max(1);
+        let state = if data.is_some() { KvVersionState::There } else { KvVersionState::Deleted };
+        let is_expiring = self.live.is_expiring;
         let version = KvSecretVersion { number, created_ms: None, state, is_expiring, data };
         let secret = KvSecret {
             mount: self.secret.mount.clone(),
@@ -129,6 +123,23 @@ impl VaultSecretsRestore<'_> {
             .chain(self.config_items.iter().map(|one| &one.line))
     }
 
+    /// Returns the live secret with the versions that the restore drops, for the safety file.
+    async fn replaced(&self, one: &PlannedSecret) -> Result<(String, KvSecret), ServerError> {
+        let (path, mut saved) = one.with_data(one.live.data.clone());
+        for version in one.decision.dropped.iter().rev() {
+            let live = match self.kv.version(&one.place, version.number).await {
+                Err(error) if is_damaged(&error) => None,
+                read => read?.flatten(),
+            };
+            let data = live.or_else(|| one.live.copy_in(&one.secret, version.number)?.data.clone());
+            match version.number == saved.current {
+                true => saved.versions[0].data = data.or_else(|| one.live.data.clone()),
+                false => saved.versions.insert(0, KvSecretVersion { data, ..version.clone() }),
+            }
+        }
+        Ok((path, saved))
+    }
+
     async fn write(&self, one: &PlannedSecret, log: &WriteLog) -> Result<(), WriteFailure> {
         let PlannedSecret { secret, place, live, decision, .. } = one;
         let mut mounts = self.lines.iter().filter(|(line, _)| line.path == secret.mount);
@@ -153,16 +164,6 @@ impl VaultSecretsRestore<'_> {
         for write in &decision.writes {
             log.begin(path);
             let result = self.kv.write(place, secret, write).await;
-            if result.is_err()
-                && let (KvWrite::Settings(_), Some(keeping)) = (&decision.writes[0], live.keeping)
-                && let Err(error) = self.kv.write(place, secret, &KvWrite::Settings(keeping)).await
-            {
-                let operation = format!(
-                    "the restore failed, and cannot reset max_versions to {} and delete_version_after to {}s",
-                    keeping.max_versions, keeping.delete_version_after
-                );
-                return Err(WriteFailure::from(error).during(&operation));
-            }
             match &result {
                 Ok(()) => log.finish(path, WriteResult::Written),
                 Err(KvWriteError::Server(error)) if !error.is_rejection() => {}
@@ -244,21 +245,15 @@ impl VaultSecretsRestore<'_> {
             }
             _ if !other.is_empty() => Some(differs(&format!("different {}", other.join(" and ")))),
             _ if secret.kv_version == 2 && now.expires_unlike(secret, self.version) => {
-                let (own, engine) = (place.api_path("metadata"), format!("{}config", place.mount));
-                let setting = match now.keeping.map(|it| it.delete_version_after) {
-                    Some(0) => engine,
-                    _ => format!("{own}, and from {engine} if it is set there"),
-                };
-                let step = plain(&format!("remove delete_version_after from {setting}"));
-                Some(
-                    differs("Vault will delete the value")
-                        .because(FailureReason::Blocked.with_step(step)),
-                )
+                let reason = FailureReason::Blocked.with_step(REMOVE_EXPIRY);
+                Some(differs("Vault will delete the value").because(reason))
             }
-            Some(oldest) if !self.kv.has_version(place, oldest).await? => Some(differs(&format!(
-                "the latest version was restored, but version {oldest} was not, because the \
+            Some(oldest) if self.kv.version(place, oldest).await?.is_none() => {
+                Some(differs(&format!(
+                    "the latest version was restored, but version {oldest} was not, because the \
                  secrets engine keeps fewer versions"
-            ))),
+                )))
+            }
             Some(_) | None => None,
         })
     }
@@ -291,88 +286,58 @@ impl TargetRestore for VaultSecretsRestore<'_> {
 
     fn warnings(&self) -> Vec<String> {
         let groups = config_items::membership_warnings(&self.config_items);
-        let lowered = self.secrets.iter().filter(|one| {
-            one.decision.writes.contains(&KvWrite::Metadata)
-                && one.live.loses_versions_with(one.secret.keeping)
-        });
-        let lowered = list(lowered.map(|one| &one.decision.line.path)).map(|all| {
-            format!("these secrets get a lower max_versions, so their next write drops their older versions: {all}")
-        });
-        let kept = self
-            .secrets
-            .iter()
-            .map(|one| &one.decision.line)
-            .filter(|it| it.reason == KEEPS_METADATA);
-        let kept = list(kept.map(|line| line.path.as_str())).map(|all| {
-            format!("these secrets keep their newer metadata, until you repeat the restore and overwrite it: {all}")
-        });
-        let outdated = self.secrets.iter().filter(|one| {
-            let is_deleted_later = one.live.data.is_none() && one.live.current > one.secret.current;
-            one.decision.line.action.writes() && (one.has_lost_version || is_deleted_later)
-        });
-        let outdated = outdated.filter(|_| self.version.is_none());
-        let outdated = list(outdated.map(|one| &one.decision.line.path)).map(|all| {
-            format!("these secrets get an earlier value than their last version, which is deleted or destroyed: {all}")
-        });
+        let secrets = |text: &str, applies: &dyn Fn(&PlannedSecret) -> bool| {
+            let written = self.secrets.iter().filter(|one| one.decision.line.action.writes());
+            let paths = written.filter(|one| applies(one)).map(|one| &one.decision.line.path);
+            list(paths).map(|all| format!("these secrets {text}: {all}"))
+        };
+        let secrets = [
+            secrets(
+                "lose their oldest versions to max_versions, and the safety file keeps those",
+                &|one| !one.decision.dropped.is_empty(),
+            ),
+            secrets(
+                "may lose their oldest versions or expire, because the token cannot read their settings",
+                &|one| {
+                    let is_added = |it: &KvWrite| matches!(it, KvWrite::Data { after: 1.., .. });
+                    one.live.current > 0
+                        && !one.live.has_known_limit()
+                        && one.decision.writes.iter().any(is_added)
+                },
+            ),
+            secrets(
+                "get a lower max_versions, so their next write drops their older versions",
+                &|one| {
+                    let dropped = |settings| one.live.dropped_with(settings).len();
+                    one.decision.writes.last() == Some(&KvWrite::Metadata)
+                        && dropped(one.secret.keeping)
+                            > dropped(one.live.keeping.unwrap_or_default())
+                },
+            ),
+            secrets(
+                "keep their newer metadata, until you repeat the restore and overwrite it",
+                &|one| {
+                    let is_whole = self.version.is_none() && one.secret.kv_version == 2;
+                    is_whole && one.place.is_versioned && !one.decision.has_metadata
+                },
+            ),
+            secrets(
+                "get an earlier value than their last version, which is deleted or destroyed",
+                &|one| {
+                    let is_deleted_later =
+                        one.live.data.is_none() && one.live.current > one.secret.current;
+                    self.version.is_none() && (one.has_lost_version || is_deleted_later)
+                },
+            ),
+        ];
         self.warning
             .iter()
             .chain(&self.unsearched)
             .cloned()
             .chain(self.is_copy.then(|| OTHER_NODES.to_owned()))
             .chain(groups)
-            .chain(lowered)
-            .chain(kept)
-            .chain(outdated)
+            .chain(secrets.into_iter().flatten())
             .collect()
-    }
-
-    fn take_last_values<'a>(
-        &'a mut self,
-        later: &'a OpenedBackup,
-        items: &'a [&'a Item],
-    ) -> RestoreStep<'a, Vec<ItemKey>> {
-        Box::pin(async move {
-            let mut request = self.source.request.clone();
-            let own = items.iter().filter(|it| request.choice.matches_source(it));
-            let keys: BTreeMap<String, &ItemKey> = own
-                .map(|it| (String::from_utf8_lossy(&it.key.path).into_owned(), &it.key))
-                .collect();
-            let (paths, mut reused) = (BTreeSet::from_iter(keys.keys().cloned()), Vec::new());
-            if paths.is_empty() || self.version.is_some() {
-                return Ok(reused);
-            }
-            let policy = request.on_conflict;
-            request.choice.include = Patterns::exact(&paths);
-            request.choice.exclude = Patterns::default();
-            let source = BackedUpSource::of(later, request, is_vault_origin)?;
-            let connection = VaultConnection::of(self.vault, &source, false).await?;
-            let mut found = read_selected_secrets(&source, &connection, None).await?;
-            for one in self.config_items.iter_mut().filter(|one| paths.contains(&one.line.path)) {
-                one.skip_if_renamed(&found.config_items);
-            }
-            for one in &mut self.secrets {
-                let path = one.decision.line.path.clone();
-                if !paths.contains(&path) || one.decision.line.action == RestoreAction::Refused {
-                    continue;
-                }
-                let newer = found.secrets.remove(&path).unwrap_or_default();
-                if newer.created_ms.zip(one.secret.created_ms).is_some_and(|(new, old)| new != old)
-                {
-                    reused.push(keys[&path].clone());
-                    continue;
-                }
-                let own = one.secret.version(None).map(|it| (it.number, it.created_ms));
-                one.has_lost_version = newer
-                    .version(None)
-                    .is_none_or(|it| it.data.is_none() && Some((it.number, it.created_ms)) != own);
-                if let Some(secret) = with_last_value(&one.secret, newer) {
-                    let is_versioned = one.place.is_versioned;
-                    one.decision = decide((&path, &secret), None, &one.live, is_versioned, policy);
-                    one.secret = secret;
-                }
-            }
-            Ok(reused)
-        })
     }
 
     fn logs_writes(&self) -> bool {
@@ -402,14 +367,16 @@ impl TargetRestore for VaultSecretsRestore<'_> {
         run: &'a RestoreRun<'_>,
     ) -> RestoreStep<'a, Option<SafetyCopy>> {
         Box::pin(async move {
-            let overwritten = self.secrets.iter();
-            let overwritten =
-                overwritten.filter(|one| one.decision.line.action == RestoreAction::Overwrite);
-            let secrets = overwritten.map(|one| one.with_data(one.live.data.clone()));
+            let replaced = self.secrets.iter().filter(|one| {
+                let SecretRestoreDecision { line, dropped, .. } = &one.decision;
+                line.action == RestoreAction::Overwrite
+                    || line.action.writes() && !dropped.is_empty()
+            });
+            let secrets = stream::iter(replaced).map(|one| self.replaced(one));
+            let secrets: BTreeMap<_, _> = secrets.buffered(CALLS_AT_ONCE).try_collect().await?;
             let items = self.config_items.iter();
             let items = items.filter_map(|one| Some((one.line.path.clone(), one.overwritten()?)));
-            let (secrets, items): (BTreeMap<_, _>, BTreeMap<_, _>) =
-                (secrets.collect(), items.collect());
+            let items = BTreeMap::from_iter(items);
             if secrets.is_empty() && items.is_empty() {
                 return Ok(None);
             }

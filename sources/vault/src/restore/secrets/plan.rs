@@ -17,7 +17,7 @@ use crate::api;
 use crate::api::product::ServerProduct;
 use crate::restore::config_items::{self, PlannedConfigItem};
 use crate::restore::connection::{VaultConnection, is_same_vault};
-use crate::restore::decide::{LiveKvSecret, decide};
+use crate::restore::decide::{LiveKvSecret, decide, prepare};
 use crate::restore::kv::{self, KvClient, KvSecretLocation, LiveMountState};
 use crate::restore::{VaultTarget, is_vault_origin, unsupported};
 
@@ -147,21 +147,22 @@ pub(in super::super) async fn plan<'p>(
         }
     }
     let (version, policy, mounts) = (vault.version, source.request.on_conflict, &chosen.mounts);
-    let look = async |(path, secret): (String, KvSecret)| {
+    let revives = source.request.choice.revives_deleted && version.is_none();
+    let look = async |(path, mut secret): (String, KvSecret)| {
+        let backed_up = mounts.iter().find(|it| it.path == secret.mount);
+        let engine = backed_up.map(|it| it.keeping).unwrap_or_default();
+        let has_lost_version = prepare(&mut secret, engine, revives);
         let (mut live, mut unfit) = (LiveKvSecret::default(), None);
         let (mount, is_versioned) = match found.get(&secret.mount) {
             Some(LiveMountState::Engine { path, is_versioned, .. }) => {
                 (path.clone(), *is_versioned)
             }
-            _ => (
-                secret.mount.clone(),
-                mounts.iter().any(|it| it.path == secret.mount && it.kv_version == Some(2)),
-            ),
+            _ => (secret.mount.clone(), backed_up.is_some_and(|it| it.kv_version == Some(2))),
         };
         let place = KvSecretLocation { path: path[mount.len()..].to_owned(), mount, is_versioned };
         match found.get(&secret.mount) {
-            Some(LiveMountState::Engine { max_versions, .. }) => match kv.read(&place).await {
-                Ok(now) => live = LiveKvSecret { engine_max_versions: *max_versions, ..now },
+            Some(LiveMountState::Engine { settings, .. }) => match kv.read(&place).await {
+                Ok(now) => live = LiveKvSecret { engine: *settings, ..now },
                 Err(error) if error.is_forbidden() => {
                     unfit = Some((
                         FailureReason::Forbidden,
@@ -178,6 +179,12 @@ pub(in super::super) async fn plan<'p>(
             }
             Some(LiveMountState::Nothing) | None => {}
         }
+        if live.data.is_none() && live.current > 0 && !live.is_damaged {
+            let undelete = place.api_path("undelete");
+            let allowed =
+                api::has_capabilities(&kv.server, &kv.token, [("update", undelete.as_str())]);
+            live.may_undelete = allowed.await == Some([true]);
+        }
         let mut decision = decide((&path, &secret), version, &live, is_versioned, policy);
         if let Some((reason, cause)) = unfit.filter(|_| decision.line.left_out.is_none()) {
             (decision.line, decision.writes) = (
@@ -186,7 +193,7 @@ pub(in super::super) async fn plan<'p>(
                 Vec::new(),
             );
         }
-        Ok(PlannedSecret { secret, place, live, decision, has_lost_version: false, failure: None })
+        Ok(PlannedSecret { secret, place, live, decision, has_lost_version, failure: None })
     };
     let secrets: Vec<PlannedSecret> =
         stream::iter(chosen.secrets).map(look).buffered(CALLS_AT_ONCE).try_collect().await?;
@@ -228,7 +235,6 @@ pub(in super::super) async fn plan<'p>(
     lines.extend(skipped.into_iter().map(|line| (line, None)));
     let (cluster_id, mounts) = (node.seal_status.cluster_id, chosen.mounts);
     Ok(VaultSecretsRestore {
-        vault,
         source,
         connection,
         kv,
