@@ -140,10 +140,8 @@ async fn vault_policies_roles_and_identities_restore_individually() {
     for (path, _) in &roles {
         post(path, json!({"token_bound_cidrs": "127.0.0.2", "role_type": "jwt"})).await;
     }
-    post(ada, json!({"disabled": true})).await;
-    post(&admins, json!({"policies": ["other"], "member_entity_ids": []})).await;
     let again = into(&all, &overwrite).await.success().json();
-    assert_eq!([roles[0].0, ada, &admins].map(|path| outcome(&again, path)), ["overwritten"; 3]);
+    assert_eq!(outcome(&again, roles[0].0), "overwritten");
 
     let (safety, directory) =
         (report["report"]["safety_file"].as_str().unwrap(), agent.directory().join("safety"));
@@ -373,52 +371,86 @@ async fn vault_openbao_restore_keeps_settings_and_explains_namespaces() {
 }
 
 #[tests::second_tier]
-async fn vault_nested_groups_name_missing_members_and_are_undone_at_once() {
-    let name = "vault_nested_groups_name_missing_members_and_are_undone_at_once";
+async fn vault_identities_are_restored_only_with_all_their_references() {
+    let name = "vault_identities_are_restored_only_with_all_their_references";
     let Some((vault, _fleet, agent)) = crate::vault::backup::start_vault(name).await else {
         return;
     };
-    let paths = ["identity/entity/name/ana", "identity/group/name/devs", "identity/group/name/eng"];
-    let mut id = Value::Null;
-    for (path, field) in paths.into_iter().zip(["unused", "member_entity_ids", "member_group_ids"])
-    {
-        id = vault.call("POST", path, json!({field: [id]})).await["data"]["id"].take();
-    }
+    let post = async |path: &str, body| vault.call("POST", path, body).await["data"].take();
+    let get = async |path: &str| vault.call("GET", path, Value::Null).await["data"].take();
+    let delete = async |path: &str| drop(vault.call("DELETE", path, Value::Null).await);
+    let by_id = |id: &Value| format!("identity/group/id/{}", id.as_str().expect("an ID"));
+    let (ana, devs) = ("identity/entity/name/ana", "identity/group/name//devs");
+    post("sys/auth/corp", json!({"type": "userpass"})).await;
+    let accessor = get("sys/auth").await["corp/"]["accessor"].take();
+    let alias = |name: &str, id: &Value| json!({"name": name, "mount_accessor": accessor, "canonical_id": id});
+    let entity = post(ana, json!({"policies": ["own"]})).await["id"].take();
+    post("identity/entity-alias", alias("ana", &entity)).await;
+    let create = async |body| post("identity/group", body).await["id"].take();
+    let group = create(json!({"name": "/devs", "member_entity_ids": [entity]})).await;
+    let parent = by_id(&create(json!({"name": "eng", "member_group_ids": [group]})).await);
+    let enforced = create(json!({"name": "enforced"})).await;
+    let assigned = create(json!({"name": "assigned"})).await;
+    let method = post("identity/mfa/method/totp", json!({"issuer": "a"})).await["method_id"].take();
+    let enforcement = "identity/mfa/login-enforcement/staff";
+    post(enforcement, json!({"mfa_method_ids": [method], "identity_group_ids": [enforced]})).await;
+    post("identity/oidc/assignment/wiki", json!({"group_ids": [assigned]})).await;
     let backup = back_up_complete(&agent).await;
-    let delete = async |path| vault.call("DELETE", path, Value::Null).await;
-    delete(paths[0]).await;
-    delete(paths[1]).await;
-    let flags = ["--to-vault", "--on-conflict", "overwrite", "--include", "identity/group/name/*"];
-    restore(&agent, backup, &flags).await.assert_refused("a group", Code::NotEqual, &[paths[0]]);
-    delete(paths[1]).await;
-    let report = restore(&agent, backup, &[&flags[..], &["--include", paths[0]]].concat()).await;
-    crate::vault::backup::undo(&agent, &report.success().json(), &[]).await.success();
-    assert_eq!(vault.call("GET", paths[1], Value::Null).await["data"], Value::Null);
+    let into = async |paths: &[&str], more: &[&str]| {
+        let paths: Vec<&str> = paths.iter().flat_map(|of| ["--include", *of]).collect();
+        let flags = [&["--to-vault", "--on-conflict", "overwrite"], &paths[..], more].concat();
+        restore(&agent, backup, &flags).await
+    };
+    let refuses = async |paths: &[&str], words: &[&str]| {
+        into(paths, &[]).await.assert_refused(words[0], Code::Partial, words);
+    };
 
-    // Another group has taken the name of the entity's group.
-    vault.call("POST", paths[1], json!({"policies": ["admin"]})).await;
-    let report = restore(&agent, backup, &["--to-vault", "--include", paths[0]]).await.success();
-    assert!(report.stdout.contains("only if they are restored too: devs"), "{report:?}");
-    assert_eq!(vault.call("GET", paths[0], Value::Null).await["data"]["group_ids"], json!([]));
-    let entity = restore(&agent, backup, &["--to-vault", "--include", paths[0]]).await;
-    entity.assert_refused("an entity outside its group", Code::NotEqual, &[paths[1]]);
-    delete(paths[1]).await;
-    // The entity has a new ID, so it could be someone else until it is selected too.
-    let group = ["--to-vault", "--include", paths[1]];
-    let wildcard = format!("{}*", paths[0]);
-    for more in [&[][..], &["--include", wildcard.as_str()][..]] {
-        let refused = restore(&agent, backup, &[&group[..], more].concat()).await;
-        refused.assert_refused("a namesake", Code::NotEqual, &[paths[0]]);
-        assert_eq!(vault.call("GET", paths[0], Value::Null).await["data"]["group_ids"], json!([]));
-        delete(paths[1]).await;
+    // An entity that still has its ID is overwritten, and the undo reverses that.
+    post(ana, json!({"policies": ["other"]})).await;
+    post(&by_id(&group), json!({"member_entity_ids": []})).await;
+    delete(&format!(
+        "identity/entity-alias/id/{}",
+        get(ana).await["aliases"][0]["id"].as_str().unwrap()
+    ))
+    .await;
+    post("identity/entity-alias", alias("later", &entity)).await;
+    let state = async || {
+        let now = get(ana).await;
+        json!([now["policies"], now["aliases"][0]["name"], now["direct_group_ids"]])
+    };
+    let report = into(&[ana], &[]).await.success().json();
+    assert_eq!(state().await, json!([["own"], "ana", [group]]));
+    crate::vault::backup::undo(&agent, &report, &[]).await.success();
+    assert_eq!(state().await, json!([["other"], "later", []]));
+
+    for path in [ana, &by_id(&group), &by_id(&enforced), &by_id(&assigned), enforcement] {
+        delete(path).await;
     }
-    let report =
-        restore(&agent, backup, &[&group[..], &["--include", paths[0]]].concat()).await.success();
-    assert!(report.json()["warnings"].to_string().contains("devs (eng)"), "{report:?}");
-    assert!(
-        report.stdout.contains("rejoins these groups, and gains their policies: eng"),
-        "{report:?}"
-    );
+    refuses(&["identity/group/name/enforced"], &["the login MFA enforcement"]).await;
+    refuses(&["identity/group/name/assigned"], &["the OIDC assignment wiki"]).await;
+    refuses(&[ana], &["the group /devs", "The backup has", "auth/corp/"]).await;
+    let namesake = create(json!({"name": "/devs", "policies": ["admin"]})).await;
+    refuses(&[devs], &["another ID"]).await;
+    delete(&by_id(&namesake)).await;
+    post(&parent, json!({"name": "renamed", "policies": ["admin"]})).await;
+    refuses(&[ana, devs], &["the policy admin"]).await;
+    post(&parent, json!({"policies": []})).await;
+
+    // Without `list`, a token cannot tell whether a new ID escapes login MFA.
+    let policy = "path \"identity/*\" { capabilities = [\"create\", \"read\", \"update\"] }\n\
+                  path \"sys/auth\" { capabilities = [\"read\"] }";
+    let token = vault.file("narrow", &vault.token("narrow", policy).await);
+    let refused = into(&[ana, devs], &["--vault-token-file", text(&token)]).await;
+    refused.assert_refused("unknown enforcements", Code::Partial, &["mfa/login-enforcement"]);
+    assert_eq!(get(ana).await, Value::Null);
+
+    let report = into(&[ana, devs], &[]).await.success().json();
+    let subgroups = get(&parent).await["member_group_ids"].take();
+    assert_eq!(state().await, json!([["own"], "ana", subgroups]));
+    assert_eq!(get(&by_id(&subgroups[0])).await["name"], "/devs");
+    assert_eq!(into(&[ana, devs], &[]).await.success().json()["changed"], false);
+    crate::vault::backup::undo(&agent, &report, &[]).await.success();
+    assert_eq!([get(ana).await, get(&by_id(&subgroups[0])).await], [Value::Null, Value::Null]);
 }
 
 #[tests::second_tier]
@@ -448,8 +480,8 @@ async fn vault_policy_is_refused_where_its_denied_values_would_be_accepted() {
 }
 
 #[tests::second_tier]
-async fn vault_memberships_follow_undo_and_the_last_backup() {
-    let name = "vault_memberships_follow_undo_and_the_last_backup";
+async fn vault_memberships_come_from_the_last_backup() {
+    let name = "vault_memberships_come_from_the_last_backup";
     let Some((vault, _fleet, agent)) = crate::vault::backup::start_vault(name).await else {
         return;
     };
@@ -457,15 +489,10 @@ async fn vault_memberships_follow_undo_and_the_last_backup() {
     let id = vault.call("POST", ana, json!({"disabled": false})).await["data"]["id"].take();
     vault.call("POST", admins, json!({"member_entity_ids": [id]})).await;
     vault.put("secret/db", json!({"password": "old"})).await;
-    let backup = back_up_complete(&agent).await;
+    back_up_complete(&agent).await;
     let groups = async || vault.call("GET", ana, Value::Null).await["data"]["group_ids"].take();
 
     vault.call("POST", admins, json!({"member_entity_ids": []})).await;
-    let flags = ["--to-vault", "--on-conflict", "overwrite", "--include", "identity/*/name/ana"];
-    let report = restore(&agent, backup, &flags).await.success().json();
-    assert_ne!(groups().await, json!([]));
-    crate::vault::backup::undo(&agent, &report, &[]).await.success();
-    assert_eq!(groups().await, json!([]));
 
     // The first backup has both deleted items, but an outdated membership.
     vault.call("DELETE", "secret/metadata/db", Value::Null).await;
@@ -477,12 +504,6 @@ async fn vault_memberships_follow_undo_and_the_last_backup() {
         ["--deleted", "--since", "1h", "--yes", "--to-vault", "--safety-dir", text(&safety)];
     run_with_kek(&agent, &[&["restore", cluster][..], &flags].concat()).await.success();
     assert_eq!(groups().await, json!([]));
-
-    for path in [ana, admins] {
-        vault.call("DELETE", path, Value::Null).await;
-    }
-    let report = restore(&agent, backup, &["--to-vault", "--include", ana]).await.success().json();
-    assert!(report["warnings"].to_string().contains("their missing groups"), "{report}");
 }
 
 #[tests::second_tier]
@@ -562,147 +583,8 @@ async fn vault_renamed_group_is_not_restored_under_its_old_name() {
 }
 
 #[tests::second_tier]
-async fn vault_restored_memberships_follow_renamed_groups_and_members() {
-    let name = "vault_restored_memberships_follow_renamed_groups_and_members";
-    let Some((vault, _fleet, agent)) = crate::vault::backup::start_vault(name).await else {
-        return;
-    };
-    let post = async |path: &str, body| vault.call("POST", path, body).await["data"].take();
-    let get = async |path: &str| vault.call("GET", path, Value::Null).await["data"].take();
-    let [ana, bob] = ["identity/entity/name/ana", "identity/entity/name/bob"];
-    let [devs, ops] = ["identity/group/name/devs", "identity/group/name/ops"];
-    for (entity, group) in [(ana, devs), (bob, ops)] {
-        let id = post(entity, json!({"disabled": false})).await["id"].take();
-        post(group, json!({"member_entity_ids": [id]})).await;
-    }
-    let backup = back_up_complete(&agent).await;
-    for (kind, renamed, deleted) in [("group", devs, ana), ("entity", bob, ops)] {
-        let id = get(renamed).await["id"].take();
-        let path = format!("identity/{kind}/id/{}", id.as_str().expect("an ID"));
-        post(&path, json!({"name": "new"})).await;
-        vault.call("DELETE", deleted, Value::Null).await;
-    }
-
-    let selection = ["--to-vault", "--include", ana, "--include", ops];
-    let report = restore(&agent, backup, &selection).await.success().json();
-    assert!(!report["warnings"].to_string().contains("missing groups"), "{report}");
-    for (entity, group) in [(ana, "identity/group/name/new"), ("identity/entity/name/new", ops)] {
-        assert_eq!(get(group).await["member_entity_ids"], json!([get(entity).await["id"]]));
-    }
-    crate::vault::backup::undo(&agent, &report, &[]).await.success();
-    assert_eq!([get(ana).await, get(ops).await], [Value::Null, Value::Null]);
-}
-
-#[tests::second_tier]
-async fn vault_restored_entity_gives_no_access_to_others() {
-    let name = "vault_restored_entity_gives_no_access_to_others";
-    let Some((vault, _fleet, agent)) = crate::vault::backup::start_vault(name).await else {
-        return;
-    };
-    let post = async |path: &str, body| vault.call("POST", path, body).await["data"].take();
-    let get = async |path: &str| vault.call("GET", path, Value::Null).await["data"].take();
-    let ana = "identity/entity/name/ana";
-    // Enables an auth method at `auth/corp/`, and creates the entity with an alias there.
-    let create = async |policy: &str| {
-        post("sys/auth/corp", json!({"type": "userpass"})).await;
-        let accessor = get("sys/auth").await["corp/"]["accessor"].take();
-        let id = post(ana, json!({"policies": [policy]})).await["id"].take();
-        let alias = json!({"name": "ana", "mount_accessor": accessor, "canonical_id": id});
-        post("identity/entity-alias", alias).await;
-        accessor
-    };
-    let accessor = create("admin").await;
-    let backup = back_up_complete(&agent).await;
-    vault.call("DELETE", ana, Value::Null).await;
-    post("sys/remount", json!({"from": "auth/corp", "to": "auth/moved"})).await;
-    tests::wait::until_true("the auth method has moved", async || {
-        get("sys/auth").await["moved/"]["accessor"] == accessor
-    })
-    .await;
-    create("guest").await;
-    let flags = ["--to-vault", "--include", ana, "--on-conflict", "overwrite"];
-    restore(&agent, backup, &flags).await.assert_refused(
-        "a namesake",
-        Code::Partial,
-        &["another ID"],
-    );
-    assert_eq!(get(ana).await["policies"], json!(["guest"]));
-    vault.call("DELETE", ana, Value::Null).await;
-
-    // Without `list`, a token cannot tell whether the new ID escapes login MFA.
-    let policy = "path \"identity/*\" { capabilities = [\"create\", \"read\", \"update\"] }\n\
-                  path \"sys/auth\" { capabilities = [\"read\"] }";
-    let token = vault.file("narrow", &vault.token("narrow", policy).await);
-    let narrow = [&flags[..], &["--vault-token-file", text(&token)]].concat();
-    let refused = restore(&agent, backup, &narrow).await;
-    refused.assert_refused("unknown enforcements", Code::Partial, &["mfa/login-enforcement"]);
-    assert_eq!(get(ana).await, Value::Null);
-
-    restore(&agent, backup, &flags).await.success();
-    assert_eq!(get(ana).await["aliases"][0]["mount_accessor"], accessor);
-    assert_eq!(restore(&agent, backup, &flags).await.success().json()["changed"], false);
-}
-
-#[tests::second_tier]
-async fn vault_recreated_group_keeps_its_slash_and_reports_lost_mfa() {
-    let name = "vault_recreated_group_keeps_its_slash_and_reports_lost_mfa";
-    let Some((vault, _fleet, agent)) = crate::vault::backup::start_vault(name).await else {
-        return;
-    };
-    let post = async |path: &str, body| vault.call("POST", path, body).await["data"].take();
-    let entity = post("identity/entity", json!({"name": "ana"})).await["id"].take();
-    let leaver = post("identity/entity", json!({"name": "bob"})).await["id"].take();
-    post("identity/group", json!({"name": "eng"})).await;
-    let group =
-        post("identity/group", json!({"name": "/eng", "member_entity_ids": [entity, leaver]}))
-            .await["id"]
-            .take();
-    let method =
-        post("identity/mfa/method/totp", json!({"issuer": "harbour"})).await["method_id"].take();
-    let enforce = async |id: &Value| {
-        post(
-            "identity/mfa/login-enforcement/staff",
-            json!({"mfa_method_ids": [method], "identity_group_ids": [id]}),
-        )
-        .await
-    };
-    enforce(&group).await;
-    let backup = back_up_complete(&agent).await;
-    vault
-        .call("DELETE", &format!("identity/group/id/{}", group.as_str().unwrap()), Value::Null)
-        .await;
-    // Neither a missing member nor a changed group with a similar name affects the report.
-    vault.call("DELETE", "identity/entity/name/bob", Value::Null).await;
-    post("identity/group/name/eng", json!({"policies": ["newer"]})).await;
-
-    let flags =
-        ["--to-vault", "--include", "identity/group/name//eng", "--on-conflict", "overwrite"];
-    let refused = restore(&agent, backup, &flags).await;
-    let live = post("identity/lookup/group", json!({"name": "/eng"})).await;
-    assert_eq!(live["member_entity_ids"], json!([entity]), "{refused:?}");
-    refused.assert_refused(
-        "an exempt group",
-        Code::NotEqual,
-        &["staff", live["id"].as_str().unwrap()],
-    );
-    enforce(&live["id"]).await;
-    let flags = [&flags[..], &["--include", "identity/entity/name/bob"]].concat();
-    let _ = restore(&agent, backup, &flags).await.success();
-    let other = post("identity/lookup/group", json!({"name": "eng"})).await;
-    assert_eq!(other["policies"], json!(["newer"]));
-
-    // The enforcement names neither the backed-up ID nor the next one.
-    let path = format!("identity/group/id/{}", live["id"].as_str().unwrap());
-    vault.call("DELETE", &path, Value::Null).await;
-    let refused = restore(&agent, backup, &flags).await;
-    refused.assert_refused("a second restore", Code::NotEqual, &["staff"]);
-    enforce(&post("identity/lookup/group", json!({"name": "/eng"})).await["id"]).await;
-    let _ = restore(&agent, backup, &flags).await.success();
-}
-
-#[tests::second_tier]
-async fn vault_live_settings_are_kept_or_restored_but_never_suspended() {
-    let name = "vault_live_settings_are_kept_or_restored_but_never_suspended";
+async fn vault_live_settings_neither_expire_nor_displace_restored_versions() {
+    let name = "vault_live_settings_neither_expire_nor_displace_restored_versions";
     let Some((vault, _fleet, agent)) = crate::vault::backup::start_vault(name).await else {
         return;
     };

@@ -251,6 +251,7 @@ impl VaultCatalogBuilder {
             inventory.add_setting(key, plain);
         }
         self.catalog.tokens.add(key, plain);
+        self.config_items.add_referrer(key, plain);
         let VaultCatalog { mounts, secrets, opened, cluster_id, database_plugins, .. } =
             &mut self.catalog;
         *opened += 1;
@@ -360,7 +361,8 @@ impl VaultCatalogBuilder {
             let about = serde_json::to_vec(&*secret).unwrap_or_default();
             secret.mark = fingerprint_parts(&[&about, values.as_flattened()]);
         }
-        self.catalog.config_items = self.config_items.finish(&self.catalog.mounts);
+        self.catalog.config_items =
+            self.config_items.finish(&self.catalog.mounts, &self.catalog.damaged);
         if let Some(inventory) = &mut self.inventory {
             inventory.add_catalog(&self.catalog);
         }

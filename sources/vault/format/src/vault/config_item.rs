@@ -2,11 +2,13 @@
 //! entities and groups. Their fields have the form that Vault's API accepts.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::identity::IdentityStore;
+use super::damage::DamagedEntry;
+use super::identity::{self, IdentityGraph, IdentityStore, VaultIdentity};
 use super::mounts::VaultMount;
 use super::{policy, roles, tokens};
 use crate::{ContentFingerprint, fingerprint_parts};
@@ -56,15 +58,6 @@ impl ConfigItemKind {
     }
 }
 
-/// A group of an entity or group, or a member of a group.
-#[derive(Clone)]
-pub struct IdentityRelative {
-    pub kind: ConfigItemKind,
-    pub name: String,
-    /// Whether the item is a member of this group, rather than the reverse.
-    pub is_parent: bool,
-}
-
 /// An ACL policy, auth method role, identity entity or identity group.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct ConfigItem {
@@ -79,21 +72,15 @@ pub struct ConfigItem {
     pub fields: ConfigFields,
     /// Names of the internal groups that have this entity or group as a direct member.
     pub member_of: BTreeSet<String>,
-    /// IDs of those groups. Older safety files have none.
-    #[serde(default)]
-    pub group_ids: BTreeSet<String>,
-    /// In a safety file, the names of the groups that the restore added the item to.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub not_member_of: BTreeSet<String>,
-    /// IDs of a group's members, unless their names suffice.
-    #[serde(default)]
-    pub member_ids: Option<BTreeSet<String>>,
-    /// Those groups and members, by ID. Never set in a safety file.
+    /// In a snapshot whose references are all readable, the entities and groups of its namespace.
     #[serde(skip)]
-    pub relatives: BTreeMap<String, IdentityRelative>,
-    /// Accessors of the auth methods of the aliases, by path. Older safety files have none.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub accessors: BTreeMap<String, String>,
+    pub graph: Option<Arc<IdentityGraph>>,
+    /// In a safety file, this entity or group. Older safety files have none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub identity: Option<VaultIdentity>,
+    /// The policies, login MFA enforcements and OIDC assignments that contain its ID.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub referrers: BTreeSet<String>,
     /// The reason that the item cannot be restored individually.
     pub unsupported: Option<String>,
     /// Whether this is an immutable policy, which the server rewrites when it starts.
@@ -115,11 +102,9 @@ impl ConfigItem {
             id: String::new(),
             fields,
             member_of: BTreeSet::new(),
-            group_ids: BTreeSet::new(),
-            not_member_of: BTreeSet::new(),
-            member_ids: None,
-            relatives: BTreeMap::new(),
-            accessors: BTreeMap::new(),
+            graph: None,
+            identity: None,
+            referrers: BTreeSet::new(),
             unsupported: None,
             is_built_in: false,
             denies_list_elements: false,
@@ -220,6 +205,8 @@ pub(super) struct ConfigItemReader {
     items: BTreeMap<String, ConfigItem>,
     /// Identity stores by mount path.
     identities: BTreeMap<String, IdentityStore>,
+    /// The entries that contain each ID.
+    referrers: BTreeMap<String, BTreeSet<String>>,
 }
 
 impl ConfigItemReader {
@@ -246,10 +233,27 @@ impl ConfigItemReader {
         self.items.insert(path, item);
     }
 
-    pub(super) fn finish(mut self, mounts: &[VaultMount]) -> BTreeMap<String, ConfigItem> {
+    /// Notes the entities and groups that the storage entry at `key` refers to.
+    pub(super) fn add_referrer(&mut self, key: &str, plain: &[u8]) {
+        let Some(referrer) = identity::referrer(key) else { return };
+        for id in identity::ids_in(plain) {
+            self.referrers.entry(id).or_default().insert(referrer.clone());
+        }
+    }
+
+    pub(super) fn finish(
+        mut self,
+        mounts: &[VaultMount],
+        damaged: &[DamagedEntry],
+    ) -> BTreeMap<String, ConfigItem> {
+        let may_refer = |key: &str| key.contains("/packer/") || identity::referrer(key).is_some();
+        // The only entities so far are the placeholders of unreadable buckets.
+        let is_complete = self.items.values().all(|item| item.kind != ConfigItemKind::Entity)
+            && !damaged.iter().any(|entry| may_refer(&entry.key));
+        let referrers = is_complete.then_some(&self.referrers);
         for mount in mounts {
-            if let Some(store) = self.identities.get(&mount.path) {
-                store.add_items(mount, mounts, &mut self.items);
+            if let Some(store) = self.identities.remove(&mount.path) {
+                store.add_items((mount, mounts), referrers, &mut self.items);
             }
         }
         self.items

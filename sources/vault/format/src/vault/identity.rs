@@ -1,29 +1,83 @@
 //! Decodes Vault's identity store, which packs entities and groups into Snappy-compressed buckets.
-//! References are resolved to names, because a recreated entity, group or auth method gets a new ID.
+//! An item's fields show its references by name. A restore uses only the IDs in [`IdentityGraph`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
+use std::sync::Arc;
 
 use prost::{Message, encoding};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::config_item::{ConfigItem, ConfigItemKind, IdentityRelative};
-use super::mounts::VaultMount;
+use super::config_item::{ConfigItem, ConfigItemKind};
+use super::mounts::{VaultMount, split_namespace};
 
 const BUCKET_BYTES_MAX: u64 = 256 << 20;
 /// The highest known field number of an alias.
 const ALIAS_FIELDS: u32 = 14;
 const UNKNOWN_FIELD: &str = "it has a field that this version of strongroom does not know";
 
-/// An alias of an entity or group.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct IdentityAlias {
-    /// Path of the auth method within its namespace, such as `auth/oidc/`.
-    pub mount: String,
+/// An entity or group, which refers to others by ID.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VaultIdentity {
     pub name: String,
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub custom_metadata: BTreeMap<String, String>,
+    pub is_group: bool,
+    pub is_external: bool,
+    pub is_disabled: bool,
+    pub policies: BTreeSet<String>,
+    pub metadata: BTreeMap<String, String>,
+    /// The custom metadata of each alias, by `ACCESSOR/NAME`.
+    pub aliases: BTreeMap<String, BTreeMap<String, String>>,
+    /// The memberships of internal groups in which it is the group or the member.
+    pub memberships: BTreeSet<GroupMembership>,
+}
+
+impl VaultIdentity {
+    pub const fn kind(&self) -> &'static str {
+        if self.is_group { "group" } else { "entity" }
+    }
+}
+
+/// The IDs of a group and of one direct member.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct GroupMembership {
+    pub group: String,
+    /// Whether the member is a group.
+    pub is_nested: bool,
+    pub member: String,
+}
+
+/// The entities and groups of a namespace.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct IdentityGraph {
+    /// Entities and groups by ID.
+    pub identities: BTreeMap<String, VaultIdentity>,
+    /// The memberships of external groups, which only logins change.
+    pub admitted: BTreeSet<GroupMembership>,
+}
+
+impl IdentityGraph {
+    /// Records a membership at each of its ends that the graph has.
+    pub fn connect(&mut self, membership: GroupMembership) {
+        if self.identities.get(&membership.group).is_some_and(|group| group.is_external) {
+            self.admitted.insert(membership);
+            return;
+        }
+        for id in [&membership.group, &membership.member] {
+            if let Some(end) = self.identities.get_mut(id) {
+                end.memberships.insert(membership.clone());
+            }
+        }
+    }
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord, Serialize)]
+struct ShownAlias {
+    /// Path of the auth method within its namespace, such as `auth/oidc/`.
+    mount: String,
+    name: String,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    custom_metadata: BTreeMap<String, String>,
 }
 
 #[derive(Message)]
@@ -157,110 +211,137 @@ impl IdentityStore {
         unknown.map(|ids| self.unknown.extend(ids))
     }
 
-    fn relatives(&self, item: &ConfigItem) -> BTreeMap<String, IdentityRelative> {
-        let has_members = item.fields.get("type").is_some_and(|it| it == "internal");
-        let members = item.member_ids.iter().filter(|_| has_members).flatten();
-        let relative = |id: &String| {
-            let entity = self.entities.get(id).map(|it| (ConfigItemKind::Entity, &it.name));
-            let (kind, name) =
-                entity.or_else(|| Some((ConfigItemKind::Group, &self.groups.get(id)?.name)))?;
-            let is_parent = item.group_ids.contains(id);
-            Some((id.clone(), IdentityRelative { kind, name: name.clone(), is_parent }))
-        };
-        item.group_ids.iter().chain(members).filter_map(relative).collect()
-    }
-
-    pub(super) fn add_items(
-        &self,
+    /// Returns the entities and groups, and the aliases of each as its fields show them.
+    fn into_graph(
+        mut self,
         mount: &VaultMount,
         mounts: &[VaultMount],
+    ) -> (IdentityGraph, BTreeMap<String, BTreeSet<ShownAlias>>) {
+        let (mut graph, mut memberships) = (IdentityGraph::default(), Vec::new());
+        let mut shown = BTreeMap::<String, BTreeSet<ShownAlias>>::new();
+        let mut add = |id: String, mut identity: VaultIdentity, aliases: Vec<StoredAlias>| {
+            for StoredAlias { accessor, name, custom_metadata } in aliases {
+                let method = mounts.iter().find(|of| of.accessor == accessor);
+                // An alias of a disabled auth method has no effect and is omitted.
+                if let Some(path) = method.and_then(|of| of.path.strip_prefix(&mount.namespace)) {
+                    identity.aliases.insert(format!("{accessor}/{name}"), custom_metadata.clone());
+                    let alias = ShownAlias { mount: path.to_owned(), name, custom_metadata };
+                    shown.entry(id.clone()).or_default().insert(alias);
+                }
+            }
+            graph.identities.insert(id, identity);
+        };
+        for (id, mut entity) in self.entities {
+            entity.aliases.extend(self.local_aliases.remove(&id).unwrap_or_default().aliases);
+            let identity = VaultIdentity {
+                name: entity.name,
+                is_disabled: entity.disabled,
+                policies: entity.policies.into_iter().collect(),
+                metadata: entity.metadata,
+                ..VaultIdentity::default()
+            };
+            add(id, identity, entity.aliases);
+        }
+        for (id, group) in self.groups {
+            memberships.extend(group.entities.into_iter().map(|it| (id.clone(), false, it)));
+            memberships.extend(group.parents.into_iter().map(|it| (it, true, id.clone())));
+            let identity = VaultIdentity {
+                name: group.name,
+                is_group: true,
+                is_external: group.kind == "external",
+                policies: group.policies.into_iter().collect(),
+                metadata: group.metadata,
+                ..VaultIdentity::default()
+            };
+            add(id, identity, Vec::from_iter(group.alias));
+        }
+        for (group, is_nested, member) in memberships {
+            // A group keeps the IDs of its deleted parents.
+            if graph.identities.contains_key(&group) && graph.identities.contains_key(&member) {
+                graph.connect(GroupMembership { group, is_nested, member });
+            }
+        }
+        (graph, shown)
+    }
+
+    /// Adds an item for each entity and group. `referrers` is `None` if an entry that may refer to
+    /// them is unreadable.
+    pub(super) fn add_items(
+        mut self,
+        (mount, mounts): (&VaultMount, &[VaultMount]),
+        referrers: Option<&BTreeMap<String, BTreeSet<String>>>,
         items: &mut BTreeMap<String, ConfigItem>,
     ) {
-        // An alias of a disabled auth method has no effect and is omitted.
-        let alias = |alias: &StoredAlias| {
-            let method = mounts.iter().find(|of| of.accessor == alias.accessor)?;
-            Some(IdentityAlias {
-                mount: method.path.strip_prefix(&mount.namespace)?.to_owned(),
-                name: alias.name.clone(),
-                custom_metadata: alias.custom_metadata.clone(),
-            })
-        };
-        let accessor = |alias: &serde_json::Value| {
-            let path = alias["mount"].as_str()?;
-            let method =
-                mounts.iter().find(|of| of.path.strip_prefix(&mount.namespace) == Some(path))?;
-            Some((path.to_owned(), method.accessor.clone()))
-        };
-        let mut member_of: BTreeMap<&str, BTreeMap<String, String>> = BTreeMap::new();
-        let mut subgroups: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
-        let mut member_ids: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
-        for (id, group) in &self.groups {
-            for entity in &group.entities {
-                if group.kind != "external" {
-                    member_of.entry(entity).or_default().insert(id.clone(), group.name.clone());
-                }
-                member_ids.entry(id).or_default().insert(entity.clone());
-            }
-            for (parent_id, parent) in
-                group.parents.iter().filter_map(|of| self.groups.get_key_value(of))
-            {
-                member_of.entry(id).or_default().insert(parent_id.clone(), parent.name.clone());
-                subgroups.entry(parent_id).or_default().insert(&group.name);
-                member_ids.entry(parent_id).or_default().insert(id.clone());
-            }
-        }
-        let mut add =
-            |kind: ConfigItemKind, id: &str, name: &str, fields, unsupported: Option<&str>| {
-                let fields = serde_json::from_value(fields).unwrap_or_default();
-                let (group_ids, member_of) = member_of.remove(id).into_iter().flatten().unzip();
-                let mut item = ConfigItem {
-                    id: id.to_owned(),
-                    member_of,
-                    group_ids,
-                    member_ids: member_ids.remove(id),
-                    unsupported: unsupported
-                        .or(self.unknown.contains(id).then_some(UNKNOWN_FIELD))
-                        .map(str::to_owned),
-                    ..ConfigItem::new(kind, mount, fields)
-                };
-                item.relatives = self.relatives(&item);
-                let aliases = item.fields.get("aliases").and_then(|all| all.as_array());
-                item.accessors = aliases.into_iter().flatten().filter_map(accessor).collect();
-                let mut path = format!("{}{}/name/{name}", mount.path, kind.as_str());
-                if items.contains_key(&path) {
-                    path = format!("{}{}/id/{id}", mount.path, kind.as_str());
-                    item.unsupported = Some(format!("its name, {name}, is not unique"));
-                }
-                items.insert(path, item);
+        let unknown = std::mem::take(&mut self.unknown);
+        let with_mfa = self.entities.iter().filter(|it| !it.1.mfa_secrets.is_empty());
+        let with_mfa: BTreeSet<String> = with_mfa.map(|it| it.0.clone()).collect();
+        let (graph, mut aliases) = self.into_graph(mount, mounts);
+        let graph = Arc::new(graph);
+        for (id, own) in &graph.identities {
+            let name_of = |id: &String| graph.identities[id].name.clone();
+            let members = |is_nested: bool| -> BTreeSet<String> {
+                let all = own.memberships.iter().filter(|it| it.group == *id);
+                all.filter(|it| it.is_nested == is_nested).map(|it| name_of(&it.member)).collect()
             };
-        for (id, entity) in &self.entities {
-            let local = self.local_aliases.get(id).into_iter().flat_map(|of| &of.aliases);
-            let fields = json!({
-                "policies": entity.policies.iter().collect::<BTreeSet<_>>(),
-                "metadata": entity.metadata,
-                "disabled": entity.disabled,
-                "aliases": entity.aliases.iter().chain(local).filter_map(alias).collect::<BTreeSet<_>>(),
-            });
-            let unsupported = (!entity.mfa_secrets.is_empty())
-                .then_some("the entity has MFA secrets, which Vault's API cannot write");
-            add(ConfigItemKind::Entity, id, &entity.name, fields, unsupported);
-        }
-        for (id, group) in &self.groups {
-            // Vault updates the members of an external group at each login.
-            let is_external = group.kind == "external";
-            let members = group.entities.iter().filter(|_| !is_external);
-            let members = members.filter_map(|id| Some(&self.entities.get(id)?.name));
-            let fields = json!({
-                "type": if is_external { "external" } else { "internal" },
-                "policies": group.policies.iter().collect::<BTreeSet<_>>(),
-                "metadata": group.metadata,
-                "aliases": group.alias.iter().filter_map(alias).collect::<Vec<_>>(),
-                "member_entities": members.collect::<BTreeSet<_>>(),
-                "member_groups": subgroups.get(id.as_str()),
-            });
-            add(ConfigItemKind::Group, id, &group.name, fields, None);
+            let aliases = aliases.remove(id).unwrap_or_default();
+            let (kind, fields) = match own.is_group {
+                false => (
+                    ConfigItemKind::Entity,
+                    json!({"policies": own.policies, "metadata": own.metadata,
+                        "disabled": own.is_disabled, "aliases": aliases}),
+                ),
+                true => (
+                    ConfigItemKind::Group,
+                    json!({"type": if own.is_external { "external" } else { "internal" },
+                        "policies": own.policies, "metadata": own.metadata, "aliases": aliases,
+                        "member_entities": members(false),
+                        "member_groups": Some(members(true)).filter(|it| !it.is_empty())}),
+                ),
+            };
+            let unsupported = match with_mfa.contains(id) {
+                true => Some("the entity has MFA secrets, which Vault's API cannot write"),
+                false => unknown.contains(id).then_some(UNKNOWN_FIELD),
+            };
+            let groups = own.memberships.iter().filter(|it| it.member == *id);
+            let mut item = ConfigItem {
+                id: id.clone(),
+                member_of: groups.map(|it| name_of(&it.group)).collect(),
+                graph: referrers.map(|_| graph.clone()),
+                referrers: referrers.and_then(|all| all.get(id)).cloned().unwrap_or_default(),
+                unsupported: unsupported.map(str::to_owned),
+                ..ConfigItem::new(kind, mount, serde_json::from_value(fields).unwrap_or_default())
+            };
+            let mut path = format!("{}{}/name/{}", mount.path, own.kind(), own.name);
+            if items.contains_key(&path) {
+                path = format!("{}{}/id/{id}", mount.path, own.kind());
+                item.unsupported = Some(format!("its name, {}, is not unique", own.name));
+            }
+            items.insert(path, item);
         }
     }
+}
+
+/// Describes the storage entry at `key`, if it is of a kind that can name an entity or group by ID.
+pub(super) fn referrer(key: &str) -> Option<String> {
+    let key = split_namespace(key).1;
+    let assignment = key.split_once("/oidc_provider/assignment/").map(|it| it.1);
+    let kinds = [
+        ("policy", key.strip_prefix("sys/policy/")),
+        ("login MFA enforcement", key.strip_prefix("sys/login-mfa/enforcement/")),
+        ("OIDC assignment", assignment),
+    ];
+    kinds.into_iter().find_map(|(kind, name)| Some(format!("the {kind} {}", name?)))
+}
+
+/// Returns everything in a storage entry that has the form of an ID.
+pub(super) fn ids_in(plain: &[u8]) -> impl Iterator<Item = String> {
+    let is_id = |text: &&[u8]| {
+        text.iter().enumerate().all(|(at, byte)| match at {
+            8 | 13 | 18 | 23 => *byte == b'-',
+            _ => byte.is_ascii_hexdigit(),
+        })
+    };
+    plain.windows(36).filter(is_id).map(|id| String::from_utf8_lossy(id).into_owned())
 }
 
 #[cfg(test)]

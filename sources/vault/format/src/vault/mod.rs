@@ -27,11 +27,11 @@ pub use barrier::SealWrappedValue;
 pub use catalog::{DecryptedVault, VaultCatalog};
 pub use changes::{FieldChange, changes, field_changes, is_same};
 pub use config_item::{
-    ConfigFields, ConfigItem, ConfigItemKind, IdentityRelative, LIST_MATCHING_RELEASE,
-    config_changes, is_unset, omitted_value,
+    ConfigFields, ConfigItem, ConfigItemKind, LIST_MATCHING_RELEASE, config_changes, is_unset,
+    omitted_value,
 };
 pub use damage::DamagedEntry;
-pub use identity::IdentityAlias;
+pub use identity::{GroupMembership, IdentityGraph, VaultIdentity};
 pub use inventory::{
     InventoryChange, InventoryItem, RestoreEffect, RevivedCredential, VaultInventory,
 };

@@ -285,7 +285,6 @@ impl TargetRestore for VaultSecretsRestore<'_> {
     }
 
     fn warnings(&self) -> Vec<String> {
-        let groups = config_items::membership_warnings(&self.config_items);
         let secrets = |text: &str, applies: &dyn Fn(&PlannedSecret) -> bool| {
             let written = self.secrets.iter().filter(|one| one.decision.line.action.writes());
             let paths = written.filter(|one| applies(one)).map(|one| &one.decision.line.path);
@@ -335,7 +334,6 @@ impl TargetRestore for VaultSecretsRestore<'_> {
             .chain(&self.unsearched)
             .cloned()
             .chain(self.is_copy.then(|| OTHER_NODES.to_owned()))
-            .chain(groups)
             .chain(secrets.into_iter().flatten())
             .collect()
     }
@@ -437,8 +435,7 @@ impl TargetRestore for VaultSecretsRestore<'_> {
         Box::pin(async move {
             let compared = stream::iter(&self.secrets).map(|one| self.verify_secret(one));
             let mut compared: Vec<_> = compared.buffered(CALLS_AT_ONCE).collect().await;
-            let items = stream::iter(&self.config_items).map(|one| one.verify(&self.kv));
-            compared.extend(items.buffered(CALLS_AT_ONCE).collect::<Vec<_>>().await);
+            compared.extend(config_items::verify(&self.kv, &self.config_items).await);
             let mounts = stream::iter(&self.lines).then(|line| self.verify_mount(line));
             let mounts: Vec<_> = mounts.collect().await;
             let written = self.secrets.iter().filter(|one| one.failure.is_none());

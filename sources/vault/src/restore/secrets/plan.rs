@@ -15,7 +15,7 @@ use super::selection::read_selected_secrets;
 use super::{CALLS_AT_ONCE, PlannedSecret, VaultSecretsRestore};
 use crate::api;
 use crate::api::product::ServerProduct;
-use crate::restore::config_items::{self, PlannedConfigItem};
+use crate::restore::config_items;
 use crate::restore::connection::{VaultConnection, is_same_vault};
 use crate::restore::decide::{LiveKvSecret, decide, prepare};
 use crate::restore::kv::{self, KvClient, KvSecretLocation, LiveMountState};
@@ -73,7 +73,6 @@ pub(in super::super) async fn plan<'p>(
         let mounts = other.mounts.iter().map(|mount| mount.path.clone());
         earlier_mounts.extend(mounts.filter(|path| is_chosen(path.as_bytes())));
         chosen.add_earlier(other, &earlier_mounts);
-        config_items::merge_memberships(&mut items);
     }
     if vault.version.is_some() && !items.is_empty() {
         let message = "--secret-version does not apply to policies, roles, entities or groups";
@@ -205,11 +204,8 @@ pub(in super::super) async fn plan<'p>(
         }
     }
     let now = source.backup.env().clock.now().as_millis() / 1000;
-    let config_items = stream::iter(items).map(|item| {
-        let is_exact = globs.contains(&item.0);
-        PlannedConfigItem::plan(&kv, item, policy, (now, is_exact, is_safety_file))
-    });
-    let config_items: Vec<_> = config_items.buffered(CALLS_AT_ONCE).try_collect().await?;
+    let config_items =
+        config_items::plan(&kv, items, policy, (now, &globs, is_safety_file)).await?;
     lines.extend(chosen.damaged.into_iter().map(|line| (line, None)));
     if secrets.is_empty() && lines.is_empty() && config_items.is_empty() {
         if let Some(line) = skipped.first() {
