@@ -7,7 +7,8 @@ use std::time::Duration;
 use backup::OpenedBackup;
 use backup::history::HistoryReader;
 use backup::patterns::escaped;
-use backup::restore::{RestoreAction, RestorePlan};
+use backup::restore::{RestoreAction, RestorePlan, TargetFit};
+use backup::source::source_finding_kinds::OTHER_CLUSTER;
 use backup::store::{BackupInfo, RecencyClaim};
 use backup::text::escape::plain;
 use backup::timeline::{Aftermath, ItemHistories, LostItems, LostVersion, PAUSE_MILLIS};
@@ -23,7 +24,7 @@ use super::{Choice, ChoiceReason, DeletionWindow, RestoreContext, When};
 use crate::Result;
 use crate::backup::BackupLocation;
 use crate::backup::deletions::{describe_event, titles};
-use crate::backup::items::targets::{has_server, item_title, target_of};
+use crate::backup::items::targets::{has_server, is_server_target, item_title, target_of};
 use crate::name_list::first_names;
 
 /// Timeout for the lookups that accompany a restore.
@@ -221,6 +222,12 @@ async fn find_damages(
             && !lost.is_routine(it.item)
             && it.item.kind != bundle::ItemKind::Directory
     };
+    // The sources that replace a server's entire state. A command that selects items would restore only part of it.
+    let servers = || request.targets.iter().filter(|it| is_server_target(it.kind()));
+    let is_full = context.versions.is_none() && context.options.choice.selects_everything();
+    let roots = opened.manifest().items.iter().filter(|it| is_full && it.key.path.is_empty());
+    let roots = roots.filter(|root| servers().any(|it| it.fit(root) == TargetFit::Home));
+    let replaced = Vec::from_iter(roots.map(|root| &root.key.source));
     let damage =
         |problem: String, finding: Option<&v1::Finding>, place: usize, mut choices: Vec<Choice>| {
             let whole = context.earlier_choice(&timeline.backups[place].info);
@@ -231,6 +238,7 @@ async fn find_damages(
                 source,
                 command: whole.command.clone(),
             };
+            choices.retain(|_| replaced.is_empty());
             // Another cluster or a new directory needs all items, and the original only the lost ones.
             let is_whole_first = may_be_lost || !has_server(&request.targets);
             choices.iter_mut().for_each(|it| it.reason = ChoiceReason::Loss);
@@ -243,6 +251,16 @@ async fn find_damages(
 
     let mut damages = Vec::new();
     for loss in losses.iter().rev() {
+        let v1::Finding { subject, kind, .. } = &loss.finding;
+        // The backups of another server need not list any item that differs.
+        let before = timeline.backups.iter().position(|it| it.info.sequence.get() == loss.start);
+        if let Some(place) =
+            before.filter(|_| *kind == OTHER_CLUSTER.name && replaced.contains(&subject))
+        {
+            let problem = format!("source {subject} reads another cluster in this backup ({kind})");
+            damages.push(damage(problem, Some(&loss.finding), place, Vec::new()));
+            continue;
+        }
         let mut versions = loss.versions(&lost).await?;
         versions.retain(is_open);
         let Some(place) = versions.iter().filter_map(|it| Some(*it.places.as_ref()?.start())).max()
@@ -273,7 +291,6 @@ async fn find_damages(
                 )]
             }
         };
-        let v1::Finding { subject, kind, .. } = &loss.finding;
         let problem = format!(
             "source {subject} lost {number} before this backup was made ({kind}): {}",
             titles(items)
