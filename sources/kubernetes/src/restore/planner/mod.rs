@@ -22,6 +22,7 @@ mod patch_schemas;
 mod rollouts;
 pub(crate) mod selection;
 pub(crate) mod terminating_objects;
+mod vault_keys;
 pub(crate) mod volumes;
 
 use std::collections::HashSet;
@@ -152,6 +153,9 @@ async fn apply_guards(
     let as_content = status::kinds_with_inline_status(objects);
     finished_runs::skip_finished(objects, &as_content, include);
     neuvector_secret::skip_if_in_use(api, objects).await;
+    if !backup.is_safety_file() {
+        vault_keys::keep_live_keys(objects, include);
+    }
     own_releases.skip(objects);
     terminating_objects::skip_terminating(objects, !include.is_empty());
     agent_secrets::skip_agent_secrets(objects);
