@@ -55,9 +55,11 @@ pub struct LossRules {
     pub is_stream: bool,
     /// Whether the item's deletion had begun at the time of the backup.
     pub is_terminating: fn(&Item) -> bool,
-    /// Whether the item represents a mount with data that only a full restore recovers. Its record's
-    /// value identifies the mount.
-    pub is_mount_with_data: fn(&Item) -> bool,
+    /// Whether the item alone is a loss: a mount with data or a key, which only a full restore recovers.
+    /// Its record's value identifies it.
+    pub is_irreplaceable: fn(&Item) -> bool,
+    /// Set if the source is a server that gets a new ID when it is initialized.
+    pub server: Option<ServerRules>,
     /// Whether this root item says that a complete backup does not list the source's other items.
     pub hides_items: fn(&Item) -> bool,
     /// The paths of the items that, if they exist, take the item at this path with them when they
@@ -65,6 +67,15 @@ pub struct LossRules {
     pub containers: fn(&[u8]) -> Vec<Vec<u8>>,
     /// Set if the items are API objects, whose contents show whether a loss does harm.
     pub objects: Option<ObjectRules>,
+}
+
+/// How to recognize and report a server that has replaced the backed-up one.
+#[derive(Debug, Clone, Copy)]
+pub struct ServerRules {
+    /// The server's ID, given the source's root item.
+    pub id: fn(&Item) -> Option<String>,
+    /// The remedy, in which `BACKUP_ID` stands for the last backup of the original.
+    pub remedy: &'static str,
 }
 
 /// Returns the paths that an object names, given its own path and content.
@@ -121,7 +132,8 @@ pub const FILE_RULES: LossRules = LossRules {
     target_flag: None,
     is_stream: false,
     is_terminating: |_| false,
-    is_mount_with_data: |_| false,
+    is_irreplaceable: |_| false,
+    server: None,
     hides_items: |_| false,
     containers: |_| Vec::new(),
     objects: None,

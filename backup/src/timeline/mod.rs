@@ -23,6 +23,7 @@ pub use self::readings::{Basis, GAP_MILLIS_DEFAULT, Gap, OtherVersion, Reading, 
 use crate::history::item_comparison::have_same_keys;
 use crate::history::items::find;
 use crate::history::{BackupItems, HistoryItemFilter, ItemChangeKind, ItemPair, LayeredItems};
+use crate::items::records::needs_full_restore;
 use crate::source::loss::LossRules;
 use crate::store::BackupInfo;
 
@@ -61,6 +62,8 @@ pub struct BackupMetadata {
     predecessor: Option<BundleId>,
     /// The sources whose snapshots the agent could not decrypt.
     undecrypted: Vec<String>,
+    /// The sources without records of the entries that need a full restore.
+    partly_listed: Vec<String>,
     readings: Vec<SourceReading>,
     /// Whether the manifest is of an older release, so that `readings` are derived.
     is_derived: bool,
@@ -72,9 +75,11 @@ impl BackupMetadata {
         !self.info.is_unchanged() && self.predecessor == Some(manifest)
     }
 
-    /// Returns whether the backup would not list the item, because its snapshot was not decrypted.
+    /// Returns whether the backup would not list the item, because its snapshot was not decrypted, or
+    /// because an older release made it.
     pub fn hides(&self, item: &Item) -> bool {
         is_snapshot_entry(item) && self.undecrypted.contains(&item.key.source)
+            || self.partly_listed.contains(&item.key.source) && needs_full_restore(item)
     }
 
     /// Returns the status of a source.
@@ -247,6 +252,13 @@ impl Timeline {
         self.steps.retain(|step| !step.pairs.is_empty());
     }
 
+    /// Returns why a search of the records may miss an entry of a snapshot, if an older release made a backup.
+    pub fn listing_caveat(&self) -> Option<&'static str> {
+        self.backups.iter().any(|it| !it.partly_listed.is_empty()).then_some(
+            "backups of older releases do not list the items that need a full restore, and may have them",
+        )
+    }
+
     /// Returns the undecrypted periods, newest first.
     pub fn undecrypted_periods(&self) -> Vec<UndecryptedPeriod<'_>> {
         let mut periods: Vec<UndecryptedPeriod<'_>> = Vec::new();
@@ -302,11 +314,11 @@ impl Timeline {
     /// Drops the steps outside the time range, and the items that only seem new because the backups before
     /// hide them. Item runs are no longer meaningful afterward.
     pub fn keep_within(&mut self, since: LogTime, until: Option<LogTime>) {
-        for (source, (place, _)) in std::mem::take(&mut self.listed_later) {
-            self.remove_entries(&source, place);
-        }
         let mut steps = std::mem::take(&mut self.steps);
-        steps.retain(|step| self.is_within(step.newer, since, until));
+        for TimelineStep { older, pairs, .. } in &mut steps {
+            pairs.retain(|it| !self.backups[*older].hides(&it.item));
+        }
+        steps.retain(|step| !step.pairs.is_empty() && self.is_within(step.newer, since, until));
         self.steps = steps;
     }
 

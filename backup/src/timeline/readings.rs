@@ -6,6 +6,7 @@ use serde::Serialize;
 
 use super::{BackupMetadata, ItemRules, Timeline, run_at};
 use crate::history::{BackupItems, ItemChangeKind};
+use crate::items::records::is_partly_listed;
 use crate::store::BackupInfo;
 
 /// By default, a restore accepts data that is this much older than requested.
@@ -109,6 +110,7 @@ impl BackupMetadata {
     pub fn of(backup: &BackupItems, rules: &ItemRules) -> Self {
         let BackupItems { info, items, source_statuses, metadata, .. } = backup;
         let sources = source_statuses.iter().map(|it| &it.source);
+        let partly_listed = sources.clone().filter(|it| is_partly_listed(items.of_source(it)));
         let undecrypted = sources.filter(|it| (rules.is_undecrypted)(items, it)).cloned().collect();
         // Older releases record no readings. They watched Kubernetes, and read a sole source in every backup.
         let derived = source_statuses.iter().map(|status| {
@@ -133,6 +135,7 @@ impl BackupMetadata {
             source_statuses: source_statuses.clone(),
             predecessor: backup.predecessor,
             undecrypted,
+            partly_listed: partly_listed.cloned().collect(),
             readings: if is_derived { derived.collect() } else { backup.readings.clone() },
             is_derived,
         }
@@ -187,8 +190,10 @@ impl BackupMetadata {
         match self.source_status(&item.key.source) {
             None => Some(Reason::NotSelected),
             Some(Completeness::Failed(_)) => Some(Reason::Failed),
-            _ if self.hides(item) => Some(Reason::Undecrypted),
-            _ => self.is_unread(item).then_some(Reason::Unlisted),
+            _ if self.hides(item) && self.is_undecrypted(&item.key.source) => {
+                Some(Reason::Undecrypted)
+            }
+            _ => (self.hides(item) || self.is_unread(item)).then_some(Reason::Unlisted),
         }
     }
 

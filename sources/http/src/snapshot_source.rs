@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use backup::items::records::{ABOUT, attribute};
+use backup::items::records::{ABOUT, FULL_RESTORE_ONLY, MARK, attribute};
 use backup::source::{
     Entry, EntryAttributes, EntryMetadata, EntryReader, EntryVersion, InMemoryContent,
     ItemNameQuery, PieceData, ReadError, Source, SourceError, SourceIssue, SourceIssues,
@@ -19,8 +19,7 @@ use super::SnapshotOrigin;
 pub const KEYS: &str = "keys.json";
 /// Item name of the token with which the snapshot was taken.
 pub const TOKEN: &str = "token";
-/// Extended attribute names of a record, in sorted order. `ABOUT` comes first.
-const MARK: &str = "mark";
+/// Extended attribute names of a record, in sorted order. `ABOUT` and `MARK` come first.
 const OF: &str = "of";
 pub(super) const ORIGIN: &str = "origin";
 
@@ -62,6 +61,14 @@ pub struct SnapshotEntryRecord {
     pub modified_ms: Option<u64>,
 }
 
+impl SnapshotEntryRecord {
+    /// Describes an entry that only a full restore can write.
+    pub fn full_restore_only(of: Product, description: &str, mark: ContentFingerprint) -> Self {
+        let about = format!("{FULL_RESTORE_ONLY}{description}");
+        Self { of: Some(of), about, mark, value_mark: None, modified_ms: None }
+    }
+}
+
 enum SnapshotItemContent {
     Snapshot(Box<Snapshot>),
     Key(Zeroizing<Vec<u8>>),
@@ -76,6 +83,8 @@ pub struct SnapshotSource {
     source_issues: SourceIssues,
     /// The paths whose items are carried over from the previous backup.
     kept: Vec<String>,
+    /// See [`SourceListing::metadata`].
+    pub metadata: Vec<u8>,
 }
 
 impl SnapshotSource {
@@ -94,6 +103,7 @@ impl SnapshotSource {
             contents: BTreeMap::from([(Vec::new(), root)]),
             source_issues: Vec::new(),
             kept: Vec::new(),
+            metadata: Vec::new(),
         }
     }
 
@@ -109,7 +119,7 @@ impl SnapshotSource {
         self.contents.insert(name.into(), SnapshotItemContent::Key(bytes));
     }
 
-    /// Adds a record. Record paths contain a `/`, and file names do not.
+    /// Adds a record. Its path must not be the name of a file.
     pub fn add_record(&mut self, path: impl Into<Vec<u8>>, record: SnapshotEntryRecord) {
         self.contents.insert(path.into(), SnapshotItemContent::Record(record));
     }
@@ -197,6 +207,7 @@ impl Source for SnapshotSource {
         }
         let mut listing =
             SourceListing { source_issues: self.source_issues.clone(), ..SourceListing::default() };
+        listing.metadata.clone_from(&self.metadata);
         self.kept.iter().for_each(|path| listing.unknown.add(path.as_bytes().into()));
         Ok(listing)
     }

@@ -26,7 +26,8 @@ pub(crate) const RULES: LossRules = LossRules {
     target_flag: Some("--to-kubernetes"),
     is_stream: false,
     is_terminating: crate::objects::terminating::is_marked,
-    is_mount_with_data: |_| false,
+    is_irreplaceable: |_| false,
+    server: None,
     hides_items: |_| false,
     containers,
     objects: Some(ObjectRules {

@@ -7,6 +7,7 @@ use backup::history::item_comparison::have_same_keys;
 use backup::history::items::{find, of_source};
 use backup::history::{HistoryItemFilter, HistoryReader, ItemPair};
 use backup::inspect::ItemListing;
+use backup::items::records::{is_partly_listed, needs_full_restore};
 use backup::opened::{BackupReadError, OpenedBackup};
 use backup::timeline::is_snapshot_entry;
 use bundle::Item;
@@ -48,7 +49,7 @@ pub struct BackupDiff {
 ///
 /// Between two clusters, or across a key loss, this fetches the contents of all items with equal
 /// sizes. If two clusters have one source each, the source names are ignored. Items inside a snapshot that
-/// either backup could not decrypt are not compared.
+/// either backup could not decrypt, or does not list, are not compared.
 #[proto::boxed]
 pub async fn diff(
     backups: [&OpenedBackup; 2],
@@ -59,9 +60,12 @@ pub async fn diff(
     let is_one_cluster = old.info().cluster == new.info().cluster;
     let are_one_source =
         !is_one_cluster && backups.iter().all(|of| of.manifest().source_statuses.len() == 1);
-    let mut hidden = Vec::new();
+    let (mut hidden, mut partly_listed) = (Vec::new(), Vec::new());
     for manifest in backups.map(OpenedBackup::manifest) {
         let sources = manifest.source_statuses.iter().map(|status| status.source.as_str());
+        let older =
+            sources.clone().filter(|it| is_partly_listed(of_source(&manifest.items, it).iter()));
+        partly_listed.extend(older.map(|source| if are_one_source { "" } else { source }));
         let sources = sources.filter(|it| is_undecrypted(of_source(&manifest.items, it).iter()));
         hidden.extend(sources.map(|source| if are_one_source { "" } else { source }));
     }
@@ -69,7 +73,9 @@ pub async fn diff(
     for (side, backup) in backups.into_iter().enumerate() {
         for item in &backup.manifest().items {
             let source = if are_one_source { "" } else { &item.key.source };
-            if !is_snapshot_entry(item) || !hidden.contains(&source) {
+            let is_unlisted = partly_listed.contains(&source) && needs_full_restore(item);
+            let is_hidden = is_snapshot_entry(item) && hidden.contains(&source);
+            if !is_unlisted && !is_hidden {
                 both.entry((source, &item.key.path)).or_default()[side] = Some(item);
             }
         }

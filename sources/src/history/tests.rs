@@ -171,6 +171,28 @@ fn vault_seen(number: u8, values: Option<[Option<u8>; 2]>) -> BackupItems {
 }
 
 #[test]
+fn first_listing_of_transit_keys_is_no_change() {
+    let listings: [&[&str]; 3] =
+        [&[], &["sys/seal-status", "transit/keys/a"], &["sys/seal-status"]];
+    let mut timeline = timeline_of((1..4).zip(listings).map(|(number, paths)| {
+        let backup = vault_seen(number, Some([None, None]));
+        let record = |path: &&str| Item {
+            xattrs: vec![Xattr { name: "about".into(), value: "full restore only: entry".into() }],
+            content: Vec::new(),
+            ..item("vault", path, ItemKind::Record, 0)
+        };
+        let items = backup.items.iter().cloned().chain(paths.iter().map(record)).collect();
+        BackupItems { items: LayeredItems::full(items), ..backup }
+    }));
+    timeline.keep_within(LogTime::default(), None);
+    let pairs = Vec::from_iter(timeline.steps.iter().flat_map(|step| &step.pairs));
+    let [deletion] = pairs[..] else { panic!("{pairs:?}") };
+    assert_eq!(deletion.change, ItemChangeKind::Deleted);
+    let is_unknown = |place: usize| timeline.backups[place].unknown(&deletion.item).is_some();
+    assert_eq!([0, 1, 2].map(is_unknown), [false, false, true]);
+}
+
+#[test]
 fn undecrypted_backups_do_not_change_the_versions_of_secrets() {
     let versions = |timeline: Timeline| {
         let number = |place: usize| timeline.backups[place].info.sequence;

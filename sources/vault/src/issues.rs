@@ -33,6 +33,11 @@ pub(super) const ROOT_TOKEN_REVOKED: SourceIssue =
         "the backed-up root token was revoked, so it gives no access to a restored Vault",
         None,
     ));
+pub(super) const ROOT_TOKEN_LOST: SourceIssue = SourceIssue::of_source(&IssueDetails::of_source(
+    &finding::ROOT_TOKEN_LOST,
+    "earlier backups have a root token, but the latest one does not",
+    None,
+));
 pub(super) const NO_TOKEN: SourceIssue = SourceIssue::of_source(&IssueDetails::of_source(
     &finding::NO_TOKEN,
     "the backup has no token that gives access to a restored Vault",
@@ -87,12 +92,13 @@ pub(super) const WIPE_OUT: SourceIssue = SourceIssue::of_source(&IssueDetails::o
     None,
 ));
 
-pub(super) const ALL: [SourceIssue; 15] = [
+pub(super) const ALL: [SourceIssue; 16] = [
     NAMESPACE_KEYS_WRONG,
     CANNOT_RESTART,
     KEYS_WRONG,
     DAMAGED,
     ROOT_TOKEN_REVOKED,
+    ROOT_TOKEN_LOST,
     NO_TOKEN,
     BACKEND,
     RELAY,

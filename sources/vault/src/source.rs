@@ -21,6 +21,11 @@ use super::consul::auth_methods::AuthMethods;
 use super::key_file::{KeyFile, read_keys, read_keys_or_root_token};
 use super::{VaultConfig, consul, issues, records};
 
+/// The source's metadata if its backups have, or have lost, a valid root token.
+const HAD_ROOT_TOKEN: &[u8] = b"root token";
+/// Its metadata otherwise. A delta manifest cannot remove metadata.
+const NO_ROOT_TOKEN: &[u8] = b"no root token";
+
 /// The storage backend that provides the snapshot.
 enum VaultStorageBackend {
     Raft(Token),
@@ -443,9 +448,22 @@ impl<'a> VaultBackupRun<'a> {
             None => {}
         }
         let logs_in = matches!(self.storage, VaultStorageBackend::RaftWithLogin(_));
+        // A lost token is missed until it returns, or until Vault has no root token left.
+        let had_root_token = is_root_token_valid.unwrap_or_else(|| {
+            self.opening.metadata == HAD_ROOT_TOKEN
+                && outline.snapshot().root_tokens_fingerprint() != 0
+        });
+        taken.metadata = if had_root_token { HAD_ROOT_TOKEN } else { NO_ROOT_TOKEN }.to_vec();
+        let has_new_keys = match outline.seal.is_shamir() {
+            true => matches!(key_check, UnsealKeyCheck::Opened(..)),
+            false => matches!(recovery, Ok(Some(_))),
+        };
         match is_root_token_valid {
             Some(false) => {
                 taken.add_issue(issues::ROOT_TOKEN_REVOKED, "Vault rejects the root token")
+            }
+            None if had_root_token && has_new_keys => {
+                taken.add_issue(issues::ROOT_TOKEN_LOST, "the keys no longer include a root token")
             }
             None if logs_in => taken.add_issue(issues::NO_TOKEN, "there is no root token"),
             Some(true) | None => {}
@@ -458,7 +476,8 @@ impl<'a> VaultBackupRun<'a> {
                     recovery.namespace_keys_hex.clone_from(&file.namespace_keys_hex);
                     recovery.recovery_keys_hex.retain(|key| !file.namespace_keys_hex.contains(key));
                 }
-                records::all(&opened.catalog)
+                records::configured(&opened.catalog)
+                    .chain(records::all(&opened.catalog))
                     .for_each(|(path, record)| taken.add_record(path, record));
                 if !origin.carried_over.is_empty() {
                     // These records may be outdated, so only an incomplete backup carries them over.

@@ -89,7 +89,7 @@ async fn consul_full_restore_keeps_auth_methods_and_warns_of_deleted_tokens() {
     let dry_run = [&OVERWRITE[..], &["--dry-run"]].concat();
     assert_eq!(restore(&agent, backup, &dry_run).await.success().json()["totals"]["unchanged"], 1);
     let one = restore(&agent, backup, &["--to-consul", "--include", "acl/policy/backup"]).await;
-    one.assert_refused("a policy", Code::InvalidArgument, &["only KV entries"]);
+    one.assert_refused("a policy", Code::Partial, &["only a full restore"]);
 
     let methods =
         async || consul.call("GET", "acl/auth-methods", "").await.as_array().map(Vec::len);

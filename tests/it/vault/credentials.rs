@@ -124,6 +124,10 @@ async fn vault_revoked_root_token_is_reported_and_the_runbook_regains_access() {
     let Some((mut vault, _fleet, agent)) = start_vault(test).await else { return };
     back_up_complete(&agent).await;
     assert_findings(&agent, &[]).await;
+    vault.file("init.json", &json!({"unseal_keys_hex": vault.keys}).to_string());
+    back_up_complete(&agent).await;
+    assert_findings(&agent, &["vault-root-token-lost"]).await;
+    vault.keys_file();
     let writer = vault.token("writer", r#"path "secret/*" { capabilities = ["create"] }"#).await;
     vault.request(0, "POST", "auth/token/revoke-self", &vault.root, &json!({})).await;
     let backup = back_up_complete(&agent).await;

@@ -61,11 +61,11 @@ async fn vault_full_restore_plan_lists_every_change() {
 
     for path in ["transit/keys/pay", "transit/keys/deleted", "auth/userpass/users/mara"] {
         let refused = run("keyed", &["--include", path]).await;
-        refused.assert_refused(path, Code::InvalidArgument, &[path, "full restore"]);
+        refused.assert_refused(path, Code::Partial, &[path, "full restore"]);
     }
     let mixed = ["--include", "transit/keys/pay", "--include", "secret/first", "--dry-run"];
     let totals = plan("keyed", &mixed).await["totals"].take();
-    assert_eq!([&totals["skip"], &totals["unchanged"]], [1, 1]);
+    assert_eq!([&totals["refused"], &totals["unchanged"]], [1, 1]);
 
     // An empty mount has no entries, but is still a difference.
     post("sys/mounts/ssh", json!({"type": "ssh"})).await;
@@ -135,6 +135,15 @@ async fn vault_disabled_mount_is_reported_with_a_preview() {
     vault.call("POST", "transit/keys/pay/rotate", json!({})).await;
     back_up(&agent).await;
     assert_findings(&agent, &[]).await;
+
+    // A new key is listed, but its deletion is no loss.
+    vault.call("POST", "transit/keys/pay/config", json!({"deletion_allowed": true})).await;
+    vault.call("DELETE", "transit/keys/pay", Value::Null).await;
+    back_up(&agent).await;
+    assert_findings(&agent, &[]).await;
+    let deleted = ["restore", &agent.cluster, "--to-vault", "--deleted", "--since", "1h"];
+    let parts = ["transit/keys/pay", "only a full restore of"];
+    run_with_kek(&agent, &deleted).await.assert_refused("a key", Code::Partial, &parts);
 
     vault.call("DELETE", "sys/mounts/old", Value::Null).await;
     vault.call("POST", "sys/mounts/old", json!({"type": "transit"})).await;

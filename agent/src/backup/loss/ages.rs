@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 
+use backup::items::records::needs_full_restore;
 use bundle::Item;
 use serde::{Deserialize, Serialize};
 
@@ -11,6 +12,8 @@ use super::transition::{ItemChange, SourceTransition};
 const DAY_MILLIS: u64 = 86_400_000;
 /// How long the name of a deleted item is remembered if the item was old.
 const OLD_NAME_MILLIS: u64 = 90 * DAY_MILLIS;
+/// The age from which the deletion of a transit key or a CA is a loss.
+const KEY_MILLIS: u64 = 7 * DAY_MILLIS;
 const NAMES_MAX: usize = 20_000;
 
 /// The ages of a source's young items, and its deleted old ones, which stay old if they return.
@@ -34,7 +37,13 @@ fn is_short(step: &SourceTransition<'_>, first_ms: u64) -> bool {
 
 impl NameAges {
     pub(super) fn is_young(&self, step: &SourceTransition<'_>, item: &Item) -> bool {
-        self.names.get(&step.name(item)).is_some_and(|it| is_short(step, it.0))
+        match u64::try_from(item.modified.seconds) {
+            // The record of a transit key has its creation time.
+            Ok(created @ 1..) if needs_full_restore(item) => {
+                step.at_ms.saturating_sub(created.saturating_mul(1000)) < KEY_MILLIS
+            }
+            _ => self.names.get(&step.name(item)).is_some_and(|it| is_short(step, it.0)),
+        }
     }
 
     /// Records a step. Returns the names of the removed items whose removal is routine.
@@ -48,6 +57,7 @@ impl NameAges {
         let routine = routine.map(|item| step.name(item)).collect();
 
         let is_known = self.was_complete && step.at_ms >= self.unknown_until_ms;
+        let starts_listing = std::cell::LazyCell::new(|| step.starts_listing());
         for change in changes {
             match (change.old, change.new) {
                 (Some(old), None) => self.names.entry(step.name(old)).or_default().1 = step.at_ms,
@@ -60,6 +70,12 @@ impl NameAges {
                         step.appeared_ms
                     } else {
                         created.unwrap_or(0).saturating_mul(1000)
+                    };
+                    let first_ms = match needs_full_restore(new) {
+                        false => first_ms,
+                        true if first_ms == 0 || *starts_listing => 0,
+                        // Names are young for a day, and keys for longer.
+                        true => first_ms + KEY_MILLIS - DAY_MILLIS,
                     };
                     self.names.entry(step.name(new)).or_insert((first_ms, 0)).1 = 0;
                 }

@@ -77,7 +77,7 @@ pub(super) struct SourceCensus {
     pub(super) sizes: BTreeMap<SourcePart, u64>,
     /// Whether the source was unreachable, or its snapshot could not be decrypted.
     pub(super) is_unknown: bool,
-    /// Opaque identity of the cluster behind the source. It depends on the key lineage.
+    /// Opaque identity of the cluster behind the source. That of Kubernetes depends on the key lineage.
     pub(super) cluster: Option<Vec<u8>>,
     keys: Vec<Vec<u8>>,
     /// Size and path of the largest files. For a small source, these are all of its files.
@@ -92,6 +92,7 @@ impl SourceCensus {
         let is_unopened = || step.live.iter().filter(|it| it.kind == ItemKind::Record).count() == 1;
         census.is_unknown =
             matches!(state, Completeness::Failed(_)) || !step.is_complete() && is_unopened();
+        census.cluster = step.server_id();
         let identity = step.kind.and_then(|kind| kind.identity);
         let cluster = identity.and_then(|path| step.find(path));
         if let Some([Piece::Blob { id, .. }]) = cluster.map(|item| &item.content[..]) {

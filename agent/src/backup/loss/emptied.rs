@@ -90,7 +90,7 @@ impl EmptiedParts {
             }
         } else if let (Some(old), Some(new)) = (&before.cluster, &now.cluster)
             && old != new
-            && !step.is_reinstalled
+            && (!step.is_reinstalled || step.rules.server.is_some())
         {
             // Switching the kubeconfig context can point a source elsewhere. A different cluster is
             // not compared with the original.

@@ -43,7 +43,7 @@ impl LossRule {
             Self::Key => "a key was lost",
             Self::Workload => "a long-lived workload was deleted",
             Self::Required => "a workload requires a lost object",
-            Self::Mount => "a secrets engine or auth method was disabled",
+            Self::Mount => "a secrets engine, auth method, transit key or CA was deleted",
             Self::Kind => "most objects of a kind were deleted",
             Self::Share => "much of the source was lost",
         }

@@ -443,6 +443,7 @@ pub(super) fn finding(context: &FindingContext<'_>, all: &[&LossIncident]) -> Op
     let arguments = earliest.unwrap_or(first).restore_arguments(context, last_good);
     let has_volumes =
         first.scope.areas.values().any(|kinds| kinds.contains("core/PersistentVolumeClaim"));
+    let server = sources::kind_named(&first.scope.source_kind).and_then(|it| it.loss.server);
     finding.remedy = match (first.is_undone, first.is_routine) {
         _ if first.has_returned => "no action is needed".to_owned(),
  (true, _) if has_volumes => {
@@ -455,8 +456,11 @@ pub(super) fn finding(context: &FindingContext<'_>, all: &[&LossIncident]) -> Op
         (_, true) => {
             format!("if this was not intended, run `strongroom restore {arguments}`")
         }
+        _ if let (Some(SourcePart::Cluster), Some(server)) = (&first.part, server) => {
+            server.remedy.replace("BACKUP_ID", &BackupId::new(context.cluster, last_good).to_string())
+        }
         _ if first.rule == Some(LossRule::Mount) => format!(
-            "only a full restore recovers such a mount, and it discards all later changes. If this \
+            "only a full restore recovers such an item, and it discards all later changes. If this \
              was not intended, preview one with `strongroom restore {arguments}`. If it was, run \
              `strongroom finding clear`"
         ),

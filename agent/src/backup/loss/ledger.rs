@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
+use backup::items::records::{MARK, attribute, is_partly_listed};
 use backup::source::loss::{Comparison, Damage};
 use bundle::Item;
 use serde::{Deserialize, Serialize};
@@ -196,8 +197,10 @@ impl SourceLedger {
 
         let identity = step.kind.and_then(|kind| kind.identity).filter(|_| !step.is_reinstalled);
         let mut old = step.diff.iter().flat_map(|diff| &diff.old);
+        let servers = step.server_id().zip(self.emptied.census.cluster.as_ref());
         // `source-dropped` and `source-other-cluster` cover these.
         if step.state().is_none()
+            || servers.is_some_and(|(now, before)| now != *before)
             || old.any(|old| old.key.source == step.source && identity == Some(&old.key.path))
         {
             self.reset();
@@ -223,7 +226,7 @@ impl SourceLedger {
         let removed = changes.iter().filter_map(|it| Some((it.removed?, it.old.is_none())));
         let removed = removed.filter(|(item, is_ignored)| match is_ignored {
             true => !step.place(item).kind.is_empty(),
-            false => routine.contains(&step.name(item)),
+            false => step.counts(item) && routine.contains(&step.name(item)),
         });
         let routine_parts = removed.flat_map(|(item, _)| {
             let since = self.history(step.name(item)).since;
@@ -245,9 +248,14 @@ impl SourceLedger {
         let mut evidence: Vec<_> = loss_candidates.extract_if(.., |it| it.rule.is_some()).collect();
         self.discard_succeeded(step, &changes);
         self.discard_moves(step, &mut loss_candidates);
+        // After a downgrade, keys are no longer listed.
+        if is_partly_listed(step.live.iter().copied()) {
+            loss_candidates.retain(|it| step.counts(it.item));
+        }
         let mounts = loss_candidates
-            .extract_if(.., |it| !it.is_routine && (step.rules.is_mount_with_data)(it.item));
+            .extract_if(.., |it| !it.is_routine && (step.rules.is_irreplaceable)(it.item));
         evidence.extend(mounts.map(|it| LossCandidate { rule: Some(LossRule::Mount), ..it }));
+        loss_candidates.retain(|it| step.counts(it.item));
         self.discard_rotated(step, &mut loss_candidates, VariablePathParts::Last);
         self.discard_rotated(step, &mut loss_candidates, VariablePathParts::All);
         loss_candidates.extend(evidence);
@@ -319,11 +327,15 @@ impl SourceLedger {
                 let is_identical = edit.is_some()
                     && origins.get(&content).is_some_and(|all| all.len() > 1)
                     && !is_log(step, item);
-                let is_other_mount = (step.rules.is_mount_with_data)(item)
+                let is_recreated_in_place = (step.rules.is_irreplaceable)(item)
                     && item.record_value().zip(new.record_value()).is_some_and(|(a, b)| a != b)
                     && !self.ages.is_young(step, item);
                 let found = match comparison {
-                    _ if is_other_mount => Some(Damage::Deleted),
+                    _ if is_recreated_in_place => Some(Damage::Deleted),
+                    // Enabling versioning gives a secret a record with the same fingerprint as its value.
+                    _ if new.record_value().is_some_and(|it| attribute(item, MARK) == Some(it)) => {
+                        None
+                    }
                     Some(Comparison::Value) => (!item.same_value(new)).then_some(Damage::Replaced),
                     _ => change.index.and_then(|index| sampled.get(&index).copied()),
                 };
@@ -435,7 +447,7 @@ impl SourceLedger {
             return;
         }
         let mut copies: HashMap<u64, Vec<u64>> = HashMap::new();
-        for item in step.live.iter().filter(|it| sizes.contains(&it.size) && step.counts(it)) {
+        for item in step.live.iter().filter(|it| sizes.contains(&it.size) && step.tracks(it)) {
             if let Some(history) = self.recent.get(&step.name(item)) {
                 copies.entry(step.content(item)).or_default().push(history.modified);
             }

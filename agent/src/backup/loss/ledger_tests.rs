@@ -32,6 +32,8 @@ struct LedgerHarness {
 fn xattrs(text: &str) -> Vec<Xattr> {
     let all = match text.split_once('|') {
         Some((about, value)) => vec![("about", about), ("of", "Vault"), ("value", value)],
+        None if text.starts_with("full restore only") => vec![("about", text), ("of", "Vault")],
+        None if text.starts_with("{\"cluster_id") => vec![("about", "Vault"), ("origin", text)],
         None if text.starts_with("terminating") => vec![("user.strongroom.terminating", "")],
         None => Vec::new(),
     };
@@ -784,6 +786,56 @@ fn ordinary_changes_of_vault_mounts_are_no_loss() {
     assert_eq!(source.fill(&trial, "mount of pki, 9 items|e").backup(), []);
     assert_eq!(source.fill(&trial, "mount of pki, 8 items|f").backup(), []);
     assert_eq!(source.delete(&trial).backup(), []);
+}
+
+/// Returns a Vault whose second backup is the first that lists its CA and its users.
+fn upgraded_vault() -> LedgerHarness {
+    let mut source = vault();
+    source.fill(&numbered("auth/up/users/u%", 0..40), "full restore only: userpass entry");
+    source.fill(&["sys/seal-status".to_owned()], "full restore only: seal");
+    source.write(&numbered("pki/key/k%", 0..1), "full restore only: pki entry|");
+    assert_eq!(source.backup(), []);
+    source
+}
+
+#[test]
+fn only_old_vault_keys_are_a_loss() {
+    let (old, new) = (numbered("pki/key/k%", 0..1), numbered("pki/key/k%", 1..30));
+    assert_eq!(upgraded_vault().delete(&old).backup(), [(false, vec![2])]);
+    let recreated = upgraded_vault().fill(&old, "full restore only: pki entry|new").backup();
+    assert_eq!(recreated, [(false, vec![2])]);
+    for (days, expected) in [(6, vec![]), (7, vec![(false, vec![3])])] {
+        let mut source = upgraded_vault();
+        source.write(&new, "full restore only: pki entry|").backup();
+        source.interval = days * DAY;
+        source.delete(&new).delete(&numbered("auth/up/users/u%", 0..40));
+        assert_eq!(source.backup(), expected);
+        assert!(source.ledger.emptied.incidents.is_empty());
+    }
+    let mut downgraded = upgraded_vault();
+    downgraded.content = vault().content;
+    assert_eq!(downgraded.backup(), []);
+}
+
+#[test]
+fn reinitialized_vault_is_one_finding_until_restored() {
+    let (mut source, root) = (upgraded_vault(), [String::new()]);
+    source.fill(&root, r#"{"cluster_id":"old"}"#).backup();
+    let before = std::mem::take(&mut source.content);
+    assert_eq!(source.fill(&root, r#"{"cluster_id":"new"}"#).backup(), []);
+    let context = crate::backup::loss::incident::FindingContext {
+        cluster: "c",
+        source: "s",
+        discloses_namespaces: false,
+        encrypt: &|_, _| Vec::new(),
+    };
+    let [raised, _] = source.ledger.outdated_findings(&context);
+    let [finding] = &raised[..] else { panic!("{raised:?}") };
+    assert_eq!((&*finding.kind, &finding.held_points[..]), ("source-other-cluster", &[3][..]));
+    assert!(finding.remedy.contains("vault-lost.md") && finding.remedy.contains("c@3"));
+    source.content = before;
+    assert_eq!(source.backup(), []);
+    assert!(source.ledger.emptied.incidents.iter().all(LossIncident::is_over));
 }
 
 #[test]

@@ -4,6 +4,7 @@
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
+use backup::items::records::needs_full_restore;
 use backup::source::SourceKind;
 use backup::source::loss::{Comparison, FILE_RULES, GroupScope, LossRules};
 use backup::source::loss_scope::ItemPlace;
@@ -119,9 +120,11 @@ impl<'a> std::ops::Deref for SourceTransition<'a> {
 }
 
 /// Returns whether an item counts as content. Directories remain when all else is gone, and empty
-/// files are as good as lost.
+/// files are as good as lost. An entry that needs a full restore counts toward no threshold.
 pub(super) fn is_content(item: &Item) -> bool {
-    item.kind != ItemKind::Directory && (item.kind != ItemKind::File || item.size > 0)
+    item.kind != ItemKind::Directory
+        && (item.kind != ItemKind::File || item.size > 0)
+        && !needs_full_restore(item)
 }
 
 impl<'a> SourceTransition<'a> {
@@ -168,8 +171,8 @@ impl<'a> SourceTransition<'a> {
         before.extend(paths.filter(|path| self.terminating.contains(*path)).cloned());
         let change = |index, old: Option<&'a Item>, path: &[u8]| ItemChange {
             index,
-            old: old.filter(|old| self.counts(old) && self.is_live(old, &before)),
-            new: self.find(path).filter(|new| self.counts(new)),
+            old: old.filter(|old| self.tracks(old) && self.is_live(old, &before)),
+            new: self.find(path).filter(|new| self.tracks(new)),
             removed: old.filter(|old| self.is_live(old, &before) && self.find(path).is_none()),
         };
         let old = diff.old.iter().enumerate().filter(|(_, old)| old.key.source == self.source);
@@ -250,6 +253,22 @@ impl<'a> SourceTransition<'a> {
 
     pub(super) fn counts(&self, item: &Item) -> bool {
         (self.rules.comparison)(item).is_some()
+    }
+
+    /// Returns whether an item counts toward a mass loss, or is a loss by itself.
+    pub(super) fn tracks(&self, item: &Item) -> bool {
+        self.counts(item) || (self.rules.is_irreplaceable)(item)
+    }
+
+    /// Returns the ID of the server that the later backup has read.
+    pub(super) fn server_id(&self) -> Option<Vec<u8>> {
+        (self.rules.server?.id)(self.find(b"")?).map(String::into_bytes)
+    }
+
+    /// Returns whether the later backup is the first to list the entries that need a full restore.
+    pub(super) fn starts_listing(&self) -> bool {
+        let mut listed = self.live.iter().filter(|it| needs_full_restore(it));
+        listed.all(|it| self.diff.is_none_or(|diff| diff.added.binary_search(&it.key).is_ok()))
     }
 
     pub(super) fn is_file(&self, item: &Item) -> bool {

@@ -162,7 +162,12 @@ pub async fn before_deletion(
     for part in &selection.parts {
         let own = Vec::from_iter(runs().filter(|it| part.matches_name(it.item)));
         if own.is_empty() && runs().next().is_none() && periods.is_empty() && unread.is_empty() {
-            let message = format!("no backup of {cluster} contains {}", part.label);
+            let message = match history::listing_caveat(request, &timeline) {
+                Some(caveat) => {
+                    format!("no backup of {cluster} lists {}, but {caveat}", part.label)
+                }
+                None => format!("no backup of {cluster} contains {}", part.label),
+            };
             return Err(Error::new(Code::NothingMatches, plain(&message)).with_remedy(plain(&format!(
                 "check the names and the namespace. To search by name, run `strongroom history NAME --cluster {cluster}`"
             ))));

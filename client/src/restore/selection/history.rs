@@ -17,7 +17,7 @@ use super::missing::matches_item;
 use super::objects::ObjectSearch;
 use super::request::patterns;
 use crate::backup::BackupKey;
-use crate::backup::items::targets::has_vault;
+use crate::backup::items::targets::{has_vault, is_server_target};
 use crate::backup::store::reader::ClusterBackups;
 use crate::restore::{ObjectQuery, RestoreRequest};
 use crate::{Result, Session};
@@ -119,6 +119,16 @@ fn parts(
     } else {
         Ok(vec![part("the selection".to_owned(), query, &[])?])
     }
+}
+
+/// Returns why the timeline may lack items that a restore into a server selects.
+pub(super) fn listing_caveat(
+    request: &RestoreRequest,
+    timeline: &Timeline,
+) -> Option<&'static str> {
+    timeline
+        .listing_caveat()
+        .filter(|_| request.targets.iter().any(|it| is_server_target(it.kind())))
 }
 
 /// Returns whether a restore's result depends on an undecrypted source. A complete one is a Vault whose seal

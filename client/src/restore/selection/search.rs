@@ -84,7 +84,8 @@ pub(crate) async fn other_backups(
         let hidden = hidden.map(|it| {
             crate::backup::compare::undecrypted::UndecryptedBackups::of(&timeline, it).warning()
         });
-        Ok(OtherBackups { choices, unknown: unread.or(hidden) })
+        let unlisted = history::listing_caveat(request, &timeline).map(str::to_owned);
+        Ok(OtherBackups { choices, unknown: unread.or(hidden).or(unlisted) })
     };
     if context.backup.is_file() || context.versions.is_some() {
         return OtherBackups::default();

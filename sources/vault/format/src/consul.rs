@@ -19,7 +19,7 @@ pub const ANONYMOUS_TOKEN: &str = "anonymous";
 const MANAGEMENT: &[u8] = b"00000000-0000-0000-0000-000000000001";
 
 /// An entry of the Consul KV store.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq)]
 pub struct ConsulSnapshotKvEntry {
     /// Full key. Folder keys end with `/`.
     pub name: Vec<u8>,

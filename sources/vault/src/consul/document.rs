@@ -5,18 +5,15 @@ use std::sync::Arc;
 
 use backup::diff::DiffContext;
 use backup::items::document::{DecryptedItem, DocumentRenderer, ItemDocument, SecretDisplay};
-use source_http::{file_of, is_record_of};
+use source_http::file_of;
 use vault_format::{Product, Snapshot};
 
-use super::keys::path_of;
+use super::keys::{is_kv_entry, path_of};
 
 const SNAPSHOT: &str = file_of(Product::Consul);
 
-pub(super) static RENDERER: DocumentRenderer = DocumentRenderer {
-    handles: |item, _| is_record_of(item, Product::Consul),
-    context_files: &[SNAPSHOT],
-    render,
-};
+pub(super) static RENDERER: DocumentRenderer =
+    DocumentRenderer { handles: |item, _| is_kv_entry(item), context_files: &[SNAPSHOT], render };
 
 fn render(
     items: &[DecryptedItem],

@@ -1,8 +1,10 @@
 //! Backup records for Consul KV entries, and the `keys.json` file with the secrets that Consul
 //! servers need in addition to a snapshot.
 
+use backup::items::records::needs_full_restore;
 use backup::source::loss::{Comparison, FILE_RULES, GroupScope, LossRules, top_folder};
 use backup::source::loss_scope::ItemPlace;
+use bundle::Item;
 use proto_types::count;
 use serde::{Deserialize, Serialize};
 use source_http::{SnapshotEntryRecord, is_record_of};
@@ -16,12 +18,34 @@ pub(super) const FOLDER: &str = "kv/";
 
 /// Keys count toward a mass loss, grouped by their top-level folder.
 pub(super) const LOSS_RULES: LossRules = LossRules {
-    comparison: |item| is_record_of(item, Product::Consul).then_some(Comparison::Value),
+    comparison: |item| is_kv_entry(item).then_some(Comparison::Value),
     groups: |path| top_folder(path, FOLDER, GroupScope::Folder),
     place: |path| ItemPlace::in_top_folder(path, FOLDER),
     target_flag: Some("--to-consul"),
     ..FILE_RULES
 };
+
+/// Path prefixes of the objects that people configure, with their descriptions. Every Consul has
+/// Autopilot settings, which distinguishes an empty list from a missing one.
+const CONFIGURED: [(&str, &str); 8] = [
+    ("acl/auth-method/", "ACL auth method"),
+    ("acl/binding-rule/", "ACL binding rule"),
+    ("acl/policy/", "ACL policy"),
+    ("acl/role/", "ACL role"),
+    ("autopilot", "Autopilot settings"),
+    ("config/", "config entry"),
+    ("intention/", "intention"),
+    ("prepared-query/", "prepared query"),
+];
+
+/// Describes an object other than a KV entry, if it is configuration.
+pub(super) fn describe_object(path: &str) -> Option<&'static str> {
+    CONFIGURED.iter().find(|(prefix, _)| path.starts_with(prefix)).map(|it| it.1)
+}
+
+pub(super) fn is_kv_entry(item: &Item) -> bool {
+    is_record_of(item, Product::Consul) && !needs_full_restore(item)
+}
 
 pub(super) fn path_of(key: &ConsulSnapshotKvEntry) -> Vec<u8> {
     [FOLDER.as_bytes(), &key.name].concat()

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use backup::source::{IssueDetails, SourceIssue, SourceOpenContext};
 use serde::Deserialize;
 use source_http::{
-    KEYS, ServerClient, ServerEndpoint, ServerError, SnapshotAttemptError, SnapshotOrigin,
-    SnapshotSource, TOKEN, Token, blocking, read_token,
+    KEYS, ServerClient, ServerEndpoint, ServerError, SnapshotAttemptError, SnapshotEntryRecord,
+    SnapshotOrigin, SnapshotSource, TOKEN, Token, blocking, read_token,
 };
-use vault_format::{ArchiveError, Snapshot};
+use vault_format::{ArchiveError, Product, Snapshot};
 
 use super::auth_methods::{self, AuthMethods};
 use super::finding_kinds::{AUTH_METHODS, GOSSIP_KEY};
-use super::keys::{ConsulKeyFile, path_of, record_of};
+use super::keys::{ConsulKeyFile, describe_object, path_of, record_of};
 use super::{ConsulConfig, snapshot};
 
 pub(super) const NO_GOSSIP_KEY: SourceIssue = SourceIssue::of_source(&IssueDetails::of_source(
@@ -81,6 +81,14 @@ pub(crate) async fn items(
     let mut taken = SnapshotSource::new(name, &origin, "Consul".to_owned());
     blocking(move || {
         let token = snapshot.consul(&mut |key| taken.add_record(path_of(&key), record_of(&key)))?;
+        for (path, mark) in snapshot.consul_objects()? {
+            if let Some(about) = describe_object(&path) {
+                taken.add_record(
+                    path,
+                    SnapshotEntryRecord::full_restore_only(Product::Consul, about, mark),
+                );
+            }
+        }
         let file = ConsulKeyFile {
             acl_bootstrap_token: token.map(|token| token.to_string()),
             gossip_keys,

@@ -4,24 +4,36 @@
 pub(crate) mod diff;
 pub(crate) mod document;
 
-use backup::source::loss::{Comparison, FILE_RULES, GroupScope, LossRules, top_folder};
+use backup::items::records::needs_full_restore;
+use backup::source::loss::{
+    Comparison, FILE_RULES, GroupScope, LossRules, ServerRules, top_folder,
+};
 use bundle::{Item, ItemKind};
 use proto_types::count;
-use source_http::SnapshotEntryRecord;
+use source_http::{SnapshotEntryRecord, SnapshotOrigin};
 use vault_format::Product;
 use vault_format::vault::{
     ConfigItem, DamagedEntry, KvSecret, KvVersionState, VaultCatalog, VaultMount, VaultOutline,
 };
 
 /// Secrets count toward a mass loss, grouped by mount. A secret whose newest version is deleted counts as deleted.
-/// For other engines and auth methods, only the loss of the entire mount counts.
+/// For other engines and auth methods, only the loss of the entire mount, a transit key or a CA counts.
 pub(super) const LOSS_RULES: LossRules = LossRules {
     comparison: |item| {
         let has_value = is_secret(item) && version_to_restore(item) == RestorableVersion::Whole;
         let mount = || mount_entries(item).map(|_| Comparison::Presence);
         has_value.then_some(Comparison::Value).or_else(mount)
     },
-    is_mount_with_data: |item| mount_entries(item).is_some_and(|entries| entries > 0),
+    is_irreplaceable: |item| {
+        needs_full_restore(item) && item.record_value().is_some()
+            || mount_entries(item).is_some_and(|entries| entries > 0)
+    },
+    server: Some(ServerRules {
+        id: |root| SnapshotOrigin::of(root)?.cluster_id,
+        remedy: "if Vault lost its data and was initialized again, follow docs/operations/vault-lost.md \
+                 to restore the full state from BACKUP_ID. If agent.toml names the wrong Vault, correct it. \
+                 If you replaced Vault on purpose, run `strongroom finding clear`",
+    }),
     hides_items: |root| {
         backup::items::records::record_summary(root).is_some_and(|it| it.ends_with(NOT_DECRYPTED))
     },
@@ -124,7 +136,9 @@ pub(super) fn config_item_record(item: &ConfigItem) -> SnapshotEntryRecord {
 
 /// Returns whether an item is the record of a secret, policy, role, entity or group.
 pub(super) fn has_fields(item: &Item) -> bool {
-    source_http::is_record_of(item, Product::Vault) && !item.key.path.ends_with(b"/")
+    source_http::is_record_of(item, Product::Vault)
+        && !item.key.path.ends_with(b"/")
+        && !needs_full_restore(item)
 }
 
 /// Which version of a secret can be restored.
@@ -219,6 +233,18 @@ pub(super) fn all(catalog: &VaultCatalog) -> impl Iterator<Item = (&str, Snapsho
             (path.as_str(), record)
         }))
         .chain(catalog.damaged.iter().map(damage_record))
+}
+
+/// Returns the records of the entries that only a full restore can write. A key's value is its ID.
+pub(super) fn configured(
+    catalog: &VaultCatalog,
+) -> impl Iterator<Item = (&str, SnapshotEntryRecord)> {
+    catalog.configured.entries().map(|(path, item)| {
+        let record =
+            SnapshotEntryRecord::full_restore_only(Product::Vault, &item.description, item.mark);
+        let modified_ms = item.created.map(|seconds| seconds.saturating_mul(1000));
+        (path, SnapshotEntryRecord { value_mark: item.key_id, modified_ms, ..record })
+    })
 }
 
 #[cfg(test)]

@@ -1,26 +1,27 @@
-//! Recognizes selections of data that only a full restore can write, such as transit keys. Backups
-//! have no records of such data, so the mount decides.
+//! Recognizes selections of data that only a full restore can write, such as transit keys.
 
-use backup::restore::{OmissionReason, RestoreAction, RestoreError};
-use backup::text::escape::plain;
-use proto_types::Code;
-use source_http::{BackedUpSource, ServerPlanEntry, refusal};
-use vault_format::vault::VaultMount;
+use backup::patterns::escaped;
+use backup::restore::{FailureReason, RestoreAction};
+use source_http::{BackedUpSource, ServerPlanEntry};
+use vault_format::vault::VaultCatalog;
 
 use crate::records;
 
-/// Returns each `--include` pattern with its remainder below the mount at `mount`.
-fn patterns_below<'s>(source: &'s BackedUpSource<'_>, mount: &str) -> Vec<(&'s str, &'s str)> {
+/// Returns the remainders of the `--include` patterns that start with the path `mount`.
+fn patterns_below<'s>(source: &'s BackedUpSource<'_>, mount: &str) -> Vec<&'s str> {
     let sources = &source.backup.manifest().source_statuses;
-    let mut found = Vec::new();
+    let (mut found, mount) = (Vec::new(), escaped(mount.trim_end_matches('/').as_bytes()));
+    let below = |path: &'s str| {
+        let rest = path.strip_prefix(mount.as_str())?;
+        if rest.is_empty() { Some(rest) } else { rest.strip_prefix('/') }
+    };
     for glob in source.request.choice.include.globs() {
         let path = glob.trim_start_matches("./").trim_start_matches('/');
         // With several sources, a pattern may start with the name of one.
         let in_source = path.split_once('/').filter(|(first, _)| {
             sources.len() > 1 && sources.iter().any(|status| status.source == *first)
         });
-        let name = path.strip_prefix(mount).or_else(|| in_source?.1.strip_prefix(mount));
-        found.extend(name.filter(|name| !name.is_empty()).map(|name| (path, name)));
+        found.extend(below(path).or_else(|| below(in_source?.1)));
     }
     found
 }
@@ -33,27 +34,38 @@ pub(super) fn is_in_other_engine(source: &BackedUpSource<'_>) -> bool {
         .any(|mount| !patterns_below(source, &String::from_utf8_lossy(&mount.key.path)).is_empty())
 }
 
-/// Returns a skipped plan line for each pattern that needs a full restore.
-pub(super) fn skipped_lines(
+/// Refuses the selected entries that need a full restore. Only a pattern that spells out their mount
+/// selects them, so `**` or `db` does not fail a restore of secrets.
+pub(super) fn refused_lines(
     source: &BackedUpSource<'_>,
-    mount: &VaultMount,
+    catalog: &VaultCatalog,
 ) -> Vec<ServerPlanEntry> {
-    let reason = format!("this {} data needs a full restore", mount.engine);
-    let patterns = patterns_below(source, &mount.path).into_iter();
-    patterns
-        .filter(|(_, name)| mount.needs_full_restore(name))
-        .map(|(path, _)| ServerPlanEntry {
-            left_out: Some(OmissionReason::Unnamed),
-            ..ServerPlanEntry::new(path, "mount", RestoreAction::Skip, &reason)
-        })
-        .collect()
-}
-
-/// Returns the error for a restore that selects only such data. Its code is not `NOTHING_MATCHES`,
-/// which would start a search that cannot find the data in any backup.
-pub(super) fn error(line: &ServerPlanEntry) -> RestoreError {
-    let message = format!("cannot restore {} individually: {}", line.path, line.reason);
-    let remedy = "omit --include to replace all of Vault's data, and preview that with --diff; or \
-                  restore the backup into a spare Vault that cannot reach your databases or clouds, and copy the data from there";
-    refusal(Code::InvalidArgument, plain(&message), remedy)
+    let refuse = |path: &str, reason: &str| {
+        ServerPlanEntry::new(path, "entry", RestoreAction::Refused, reason)
+            .because(FailureReason::Unrestorable)
+    };
+    let (is_chosen, selector) = (source.path_filter(), source.selector());
+    let named = catalog.mounts.iter().map(|mount| (mount, patterns_below(source, &mount.path)));
+    let named = Vec::from_iter(named.filter(|(_, patterns)| !patterns.is_empty()));
+    let paths = catalog.configured.entries().map(|(path, _)| path).filter(|path| {
+        is_chosen(path.as_bytes())
+            && (named.iter().any(|(mount, _)| path.starts_with(&mount.path))
+                || !patterns_below(source, path).is_empty())
+    });
+    let reason =
+        format!("only a full restore of {selector} returns it, into this or a spare Vault");
+    let mut lines = Vec::from_iter(paths.map(|path| refuse(path, &reason)));
+    // The snapshot may have entries that are not listed, such as issued certificates.
+    for (mount, patterns) in &named {
+        for pattern in patterns.iter().filter(|it| !it.is_empty() && mount.needs_full_restore(it)) {
+            let path = format!("{}{pattern}", mount.path);
+            let literal = path.split(['*', '?', '[', '{', '\\']).next().unwrap_or_default();
+            if !lines.iter().any(|line| line.path.starts_with(literal)) {
+                let reason = "it needs a full restore, and this backup does not list it; \
+                              `strongroom history` shows the backups that do";
+                lines.push(refuse(&path, reason));
+            }
+        }
+    }
+    lines
 }

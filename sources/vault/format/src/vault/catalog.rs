@@ -36,6 +36,8 @@ pub struct VaultCatalog {
     pub secrets: BTreeMap<String, KvSecret>,
     /// Policies, roles, entities and groups by API path.
     pub config_items: BTreeMap<String, ConfigItem>,
+    /// All other configuration, such as transit keys and users. Only a full restore can write it.
+    pub configured: VaultInventory,
     /// Number of entries that were decrypted.
     pub opened: u64,
     /// Number of entries skipped because their namespace is sealed.
@@ -150,6 +152,11 @@ impl VaultOutline {
             VaultCatalogBuilder::new(mounts::read(&self.core, &barrier)?, archive.taken);
         reading.inventory =
             with_inventory.then(|| VaultInventory::new(&barrier.namespaces, archive.taken));
+        reading.catalog.configured = VaultInventory::new(&barrier.namespaces, archive.taken);
+        // Every Vault has a seal, so this entry distinguishes an empty list from a missing one.
+        let VaultSealConfig { kind, shares: total, threshold, .. } = &self.seal;
+        let seal = format!("{kind} {threshold} {total}");
+        reading.catalog.configured.add("sys/seal-status".to_owned(), "seal", seal.as_bytes());
         if !with_inventory {
             reading.catalog.tokens =
                 VaultTokens::only(keys.root_token.as_ref().map_or("", |it| it));
@@ -250,10 +257,12 @@ impl VaultCatalogBuilder {
         if let Some(inventory) = &mut self.inventory {
             inventory.add_setting(key, plain);
         }
+        self.catalog.configured.add_setting(key, plain);
         self.catalog.tokens.add(key, plain);
         self.config_items.add_referrer(key, plain);
-        let VaultCatalog { mounts, secrets, opened, cluster_id, database_plugins, .. } =
-            &mut self.catalog;
+        let VaultCatalog {
+            mounts, secrets, configured, opened, cluster_id, database_plugins, ..
+        } = &mut self.catalog;
         *opened += 1;
         if key == CLUSTER {
             let info: serde_json::Value = serde_json::from_slice(plain).unwrap_or_default();
@@ -271,6 +280,7 @@ impl VaultCatalogBuilder {
         match (mount.kv_version, name.strip_prefix(&mount.inner)) {
             (None, _) => {
                 mount.mark = fingerprint_parts(&[&mount.mark, name.as_bytes(), plain]);
+                configured.add_configured(mount, name, plain);
                 if let Some(inventory) = &mut self.inventory {
                     inventory.add_entry(mount, name, plain);
                 }

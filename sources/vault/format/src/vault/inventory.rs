@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::barrier::VaultPlaintext;
@@ -61,6 +62,10 @@ const ROUTINE: [(&str, &str); 6] = [
     ("ssh", "otp/"),
 ];
 
+/// The storage folders in which engines conventionally keep the items that people name.
+const CONFIG_FOLDERS: [&str; 7] =
+    ["config", "group", "role", "roles", "roleset", "static-role", "user"];
+
 /// Paths that Vault creates at startup if they are missing, as in a snapshot from an older version.
 const BUILT_IN: [&str; 5] = [
     "agent-registry/",
@@ -91,6 +96,10 @@ pub struct InventoryItem {
     pub mark: ContentFingerprint,
     /// Whether clients add such items in normal operation, as with issued certificates.
     pub is_routine: bool,
+    /// Identifies a transit key or a CA. It survives a rotation, and a move of the mount.
+    pub key_id: Option<ContentFingerprint>,
+    /// Unix time at which the oldest version of a transit key was created.
+    pub created: Option<u64>,
     /// Unix time from which Vault may remove the item.
     expires: Option<u64>,
     /// The credential that becomes valid again if a restore has this effect on the item.
@@ -141,6 +150,25 @@ pub(super) fn api_name(engine: &str, name: &str) -> String {
     let renamed =
         folders.find_map(|(_, from, to)| Some(format!("{to}{}", name.strip_prefix(from)?)));
     renamed.unwrap_or_else(|| name.to_owned())
+}
+
+/// The versions of a transit key, without their key material.
+#[derive(Deserialize)]
+struct TransitArchive {
+    keys: Vec<TransitVersion>,
+}
+
+#[derive(Deserialize)]
+struct TransitVersion {
+    /// 0 in the placeholder before the first version.
+    creation_time: u64,
+}
+
+/// Returns whether part of a storage path looks like a hash, a token, an ID or a counter.
+fn is_generated(part: &str) -> bool {
+    let digits = part.bytes().filter(u8::is_ascii_digit).count();
+    let has_both_cases = part.contains(char::is_uppercase) && part.contains(char::is_lowercase);
+    digits == part.len() || part.len() >= 16 && (digits > 0 || has_both_cases)
 }
 
 /// Parses a JSON object, and returns it without the given fields.
@@ -246,6 +274,44 @@ impl VaultInventory {
         (item.is_routine, item.expires, item.revives) = (is_in(&ROUTINE), expires, revives);
     }
 
+    /// Adds a storage entry unless clients or the engine create it in normal operation. An engine names
+    /// the credentials that it issues itself, so a generated name counts only in a folder of configuration.
+    pub(super) fn add_configured(&mut self, mount: &VaultMount, name: &str, plain: &[u8]) {
+        let engine = mount.engine.trim_start_matches("ns_");
+        let path = api_name(engine, name);
+        let is_configuration =
+            path != name || name.rsplit_once('/').is_some_and(|it| CONFIG_FOLDERS.contains(&it.0));
+        if ROUTINE.iter().any(|(of, prefix)| *of == engine && name.starts_with(prefix))
+            || !is_configuration && name.split('/').any(is_generated)
+        {
+            return;
+        }
+        self.add_entry(mount, name, plain);
+        let Some(item) = self.items.get_mut(&format!("{}{path}", mount.path)) else { return };
+        // PKI's tidy operation renames the CA of Vault 1.10 and earlier.
+        let name = if engine == "pki" { name.trim_end_matches(".bak") } else { name };
+        let own = match (engine, name.rsplit_once('/').map_or("", |it| it.0), name) {
+            ("transit", ..) if name.starts_with("archive/") => {
+                let versions = serde_json::from_slice::<TransitArchive>(plain).into_iter();
+                let mut times = versions.flat_map(|it| it.keys).map(|it| it.creation_time);
+                item.created = times.find(|time| *time > 0);
+                fingerprint_parts(&[&item.created.unwrap_or(0).to_be_bytes()])
+            }
+            ("pki", "config/issuer" | "config/key", _) | ("pki", _, "config/ca_bundle") => {
+                ContentFingerprint::default()
+            }
+            ("ssh", _, "config/ca_private_key") => item.mark,
+            _ => return,
+        };
+        item.key_id = Some(fingerprint_parts(&[&mount.identity(), name.as_bytes(), &own]));
+    }
+
+    /// Returns the items other than namespaces. No path ends with a `/`.
+    pub fn entries(&self) -> impl Iterator<Item = (&str, &InventoryItem)> {
+        let entries = self.items.iter().filter(|(_, item)| item.description != "namespace");
+        entries.map(|(path, item)| (path.trim_end_matches('/'), item))
+    }
+
     /// Adds the mounts and the configuration items.
     pub(super) fn add_catalog(&mut self, catalog: &VaultCatalog) {
         for mount in &catalog.mounts {
@@ -332,15 +398,62 @@ mod tests {
 
     /// Builds an inventory from engine types, entry names and values.
     fn inventory(entries: &[(&str, &str, &str)]) -> VaultInventory {
+        build(entries, VaultInventory::add_entry)
+    }
+
+    fn build(
+        entries: &[(&str, &str, &str)],
+        add: fn(&mut VaultInventory, &VaultMount, &str, &[u8]),
+    ) -> VaultInventory {
         let mut inventory = VaultInventory::new(&[], 1_800_000_000);
         for (engine, name, value) in entries {
             let mount = json!({
                 "path": format!("{engine}/"), "type": engine, "description": "", "namespace": "",
                 "local": false, "keeping": crate::vault::KvSettings::default(), "entries": 0,
             });
-            inventory.add_entry(&serde_json::from_value(mount).unwrap(), name, value.as_bytes());
+            add(&mut inventory, &serde_json::from_value(mount).unwrap(), name, value.as_bytes());
         }
         inventory
+    }
+
+    #[test]
+    fn vault_configuration_is_listed_without_issued_credentials() {
+        let entries = [
+            ("approle", "secret_id/a/b"),
+            ("pki", "certs/01"),
+            ("pki", "config/issuer/1e6e18b8-9c1b-758c-4a58-8b6a36264159"),
+            ("pki", "crls/config"),
+            ("plugin", "accounts/billing-production"),
+            ("plugin", "events/17"),
+            ("plugin", "role/tenant-758c4a588b6a3626"),
+            ("plugin", "role/web/sessions/758c4a588b6a3626"),
+            ("plugin", "tokens/QwErTyUiOpAsDfGhJk"),
+            ("userpass", "user/mara"),
+        ];
+        let entries = entries.map(|(engine, name)| (engine, name, "{}"));
+        let listed = build(&entries, VaultInventory::add_configured);
+        assert_eq!(
+            Vec::from_iter(listed.entries().map(|(path, item)| (path, item.key_id.is_some()))),
+            [
+                ("pki/issuer/1e6e18b8-9c1b-758c-4a58-8b6a36264159", true),
+                ("plugin/accounts/billing-production", false),
+                ("plugin/role/tenant-758c4a588b6a3626", false),
+                ("userpass/users/mara", false),
+            ]
+        );
+    }
+
+    #[test]
+    fn vault_transit_key_keeps_its_id_until_recreated() {
+        let key = |times: &[u64]| {
+            let keys = Vec::from_iter(times.iter().map(|time| json!({"creation_time": time})));
+            let archive = json!({"keys": keys}).to_string();
+            let entries = [("transit", "archive/pay", &*archive), ("transit", "policy/pay", "{}")];
+            build(&entries, VaultInventory::add_configured).items["transit/keys/pay"].clone()
+        };
+        let (first, rotated, recreated) = (key(&[0, 5]), key(&[0, 5, 9]), key(&[0, 9]));
+        assert_eq!((rotated.key_id, rotated.created), (first.key_id, Some(5)));
+        assert!(rotated.mark != first.mark && recreated.key_id != first.key_id);
     }
 
     #[test]

@@ -125,7 +125,7 @@ pub(super) async fn plan_saved<'p>(
     let (keys, is_chosen) =
         (entries.into_iter().filter_map(ConsulKvEntry::into_key), source.path_filter());
     let chosen = keys.filter(|key| is_chosen(&path_of(key))).collect();
-    plan_keys(source, consul, chosen, Vec::new()).await
+    plan_keys(source, consul, chosen, Vec::new(), &[]).await
 }
 
 /// Plans the restore of the selected keys of a snapshot.
@@ -136,37 +136,39 @@ pub(super) async fn plan<'p>(
     catalog: &ConsulCatalog,
 ) -> Result<ConsulKeysRestore<'p>, RestoreError> {
     let (read, is_chosen) = (snapshot.clone(), source.path_filter());
-    let (chosen, prefixes, object) = blocking(move || {
+    let globs = source.request.choice.include.globs().to_vec();
+    let (chosen, prefixes, objects) = blocking(move || {
         let (mut chosen, mut prefixes) = (Vec::new(), Vec::new());
         read.consul(&mut |key| {
             prefixes.extend(vault_prefix(&key.name, VAULT_KEYRING));
             chosen.extend(Some(key).filter(|key| is_chosen(&path_of(key))));
         })?;
-        let objects = if chosen.is_empty() { read.consul_objects()? } else { Default::default() };
-        Ok((chosen, prefixes, objects.into_keys().find(|path| is_chosen(path.as_bytes()))))
+        // Beside keys, only a pattern that spells out its folder selects another object.
+        let is_named = |path: &str| {
+            let folder = path.split_inclusive('/').next().unwrap_or_default();
+            globs.iter().any(|glob| glob.trim_start_matches('/').starts_with(folder))
+        };
+        let mut objects = Vec::from_iter(read.consul_objects()?.into_keys());
+        objects.retain(|path| is_chosen(path.as_bytes()) && (chosen.is_empty() || is_named(path)));
+        Ok((chosen, prefixes, objects))
     })
     .await
     .map_err(unusable_snapshot)?;
-    if let Some(path) = object {
-        let message =
-            format!("cannot restore {path} individually: only KV entries can be selected");
-        let remedy = "omit --include to replace all of Consul's data, and preview that with --diff; or \
-                      restore the backup into a spare Consul and copy the object from there";
-        return Err(refusal(Code::InvalidArgument, backup::text::escape::plain(&message), remedy));
-    }
     let live = identity::live_nodes(&consul).await?;
     identity::require_same_cluster(&consul, (&snapshot, catalog), &live).await?;
-    plan_keys(source, consul, chosen, prefixes).await
+    plan_keys(source, consul, chosen, prefixes, &objects).await
 }
 
-/// Compares keys with the live ones. `vault_prefixes` are the folders that hold a Vault's storage.
+/// Compares keys with the live ones. `vault_prefixes` are the folders that hold a Vault's storage, and
+/// `objects` the selected paths that are not keys.
 async fn plan_keys<'p>(
     source: BackedUpSource<'p>,
     consul: ConsulConnection,
     chosen: Vec<ConsulSnapshotKvEntry>,
     vault_prefixes: Vec<String>,
+    objects: &[String],
 ) -> Result<ConsulKeysRestore<'p>, RestoreError> {
-    if chosen.is_empty() {
+    if chosen.is_empty() && objects.is_empty() {
         return Err(RestoreError::NothingMatches);
     }
     for prefix in &vault_prefixes {
@@ -225,10 +227,19 @@ async fn plan_keys<'p>(
     };
     let keys: Vec<Option<PlannedConsulKey>> =
         stream::iter(chosen).map(look).buffered(MAX_CONCURRENT_REQUESTS).try_collect().await?;
+    let reason = format!(
+        "only a full restore of {} returns it, into this or a spare Consul",
+        source.selector()
+    );
+    let refused = objects.iter().map(|path| {
+        let line = ServerPlanEntry::new(path, "entry", RestoreAction::Refused, &reason)
+            .because(FailureReason::Unrestorable);
+        PlannedConsulKey { key: Default::default(), live: None, line, failure: None }
+    });
     Ok(ConsulKeysRestore {
         source,
         consul,
-        keys: keys.into_iter().flatten().collect(),
+        keys: keys.into_iter().flatten().chain(refused).collect(),
         vault_prefixes,
     })
 }

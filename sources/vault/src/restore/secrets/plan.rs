@@ -29,8 +29,8 @@ pub(in super::super) async fn plan<'p>(
     kept: Option<Zeroizing<Vec<u8>>>,
     earlier: Vec<(&OpenedBackup, RestoreOptions)>,
 ) -> Result<VaultSecretsRestore<'p>, RestoreError> {
-    // Backups from older versions have no records of configuration items, and no backup has
-    // records of a sealed namespace or of the entries of other engines.
+    // Backups from older versions have no records of configuration items or of the entries of
+    // other engines, and no backup has records of a sealed namespace.
     let names_kind = |glob: &String| ConfigItemKind::ALL.iter().any(|kind| kind.is_named_by(glob));
     let globs = source.request.choice.include.globs();
     if !source.origin.has_sealed_namespaces
@@ -125,7 +125,7 @@ pub(in super::super) async fn plan<'p>(
 
     let used: BTreeSet<&str> =
         chosen.secrets.values().map(|secret| secret.mount.as_str()).collect();
-    let (mut found, mut lines, mut skipped) = (BTreeMap::new(), Vec::new(), Vec::new());
+    let (mut found, mut lines) = (BTreeMap::new(), Vec::new());
     for mount in &chosen.mounts {
         let path = mount.path.as_str();
         if used.contains(path) {
@@ -141,8 +141,6 @@ pub(in super::super) async fn plan<'p>(
             };
             let line = ServerPlanEntry::new(path, "mount", RestoreAction::Skip, &reason);
             lines.push((ServerPlanEntry { left_out: Some(OmissionReason::Unnamed), ..line }, None));
-        } else {
-            skipped.extend(unsupported::skipped_lines(&source, mount));
         }
     }
     let (version, policy, mounts) = (vault.version, source.request.on_conflict, &chosen.mounts);
@@ -206,11 +204,8 @@ pub(in super::super) async fn plan<'p>(
     let now = source.backup.env().clock.now().as_millis() / 1000;
     let config_items =
         config_items::plan(&kv, items, policy, (now, &globs, is_safety_file)).await?;
-    lines.extend(chosen.damaged.into_iter().map(|line| (line, None)));
+    lines.extend(chosen.refused.into_iter().map(|line| (line, None)));
     if secrets.is_empty() && lines.is_empty() && config_items.is_empty() {
-        if let Some(line) = skipped.first() {
-            return Err(unsupported::error(line));
-        }
         if let Some(message) = chosen.unsearched.filter(|_| unnamed.is_empty()) {
             let remedy = "pass those keys, or select other paths";
             return Err(refusal(Code::KeyMissing, format!("no item matches; {message}"), remedy)
@@ -228,7 +223,6 @@ pub(in super::super) async fn plan<'p>(
             "pass its full path to --include",
         ));
     }
-    lines.extend(skipped.into_iter().map(|line| (line, None)));
     let (cluster_id, mounts) = (node.seal_status.cluster_id, chosen.mounts);
     Ok(VaultSecretsRestore {
         source,

@@ -11,7 +11,7 @@ use vault_format::ArchiveError;
 use vault_format::vault::{ConfigItem, DamagedEntry, KvSecret, VaultMount, VaultSealConfig};
 
 use crate::restore::connection::VaultConnection;
-use crate::restore::list;
+use crate::restore::{list, unsupported};
 
 /// Selected secrets with their values and mounts.
 #[derive(Default, Serialize, Deserialize)]
@@ -21,9 +21,9 @@ pub(super) struct SelectedSecrets {
     pub(super) secrets: BTreeMap<String, KvSecret>,
     #[serde(default)]
     pub(super) config_items: BTreeMap<String, ConfigItem>,
-    /// Plan lines for the selected items that are damaged.
+    /// Plan lines for the selected items that are damaged, or need a full restore.
     #[serde(skip)]
-    pub(super) damaged: Vec<ServerPlanEntry>,
+    pub(super) refused: Vec<ServerPlanEntry>,
     /// Names the other damaged entries.
     #[serde(skip)]
     pub(super) warning: Option<String>,
@@ -49,7 +49,7 @@ impl SelectedSecrets {
             }
         }
         self.secrets.extend(earlier.secrets);
-        self.damaged.extend(earlier.damaged);
+        self.refused.extend(earlier.refused);
         self.namespace_seals.extend(earlier.namespace_seals);
         self.warning = self.warning.take().or(earlier.warning);
     }
@@ -128,7 +128,10 @@ pub(super) async fn read_selected_secrets(
         ServerPlanEntry::new(&path, "secret", RestoreAction::Refused, reason)
             .because(FailureReason::Unrestorable)
     };
-    let damaged = wanted.into_iter().map(line).collect();
+    let mut refused = Vec::from_iter(wanted.into_iter().map(line));
+    let mut unwritable = unsupported::refused_lines(source, catalog);
+    unwritable.retain(|it| refused.iter().all(|damaged| damaged.path != it.path));
+    refused.append(&mut unwritable);
     let warning = (!others.is_empty()).then(|| {
         format!(
             "these entries are damaged in the backup, and are not restored: {}",
@@ -145,7 +148,7 @@ pub(super) async fn read_selected_secrets(
             mounts,
             secrets,
             config_items,
-            damaged,
+            refused,
             warning,
             unsearched,
             namespace_seals,
