@@ -1,6 +1,7 @@
 //! Holds the schedules and tasks from the coordinators. The schedules are saved, so that they apply
 //! after a restart while the coordinators are unreachable.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -12,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use crate::config::Config;
+use crate::interval::ReadHistory;
 
 const FILE: &str = "policy.json";
 /// More schedules and tasks than a correct coordinator sends.
@@ -25,6 +27,8 @@ struct SavedAssignment {
     schedules: Vec<(String, String)>,
     /// When the last backup of all sources started.
     last_backup_ms: Option<u64>,
+    /// By source. It is saved so that a restart does not renew the budgets.
+    reads: BTreeMap<String, ReadHistory>,
 }
 
 #[derive(Default)]
@@ -35,6 +39,7 @@ pub(crate) struct AssignmentState {
     pub(crate) access_log_head: Option<AccessHash>,
     /// Whether the cluster has had no backup since the fleet was recovered.
     needs_backup: bool,
+    has_retention: Option<bool>,
 }
 
 /// The agent's schedules from policies and its open tasks.
@@ -87,6 +92,7 @@ impl Assignment {
         self.state.send_if_modified(|state| {
             has_changed = state.saved.schedules != schedules;
             state.needs_backup = message.needs_backup;
+            state.has_retention = Some(message.has_retention);
             let head = AccessHash::from_slice(&message.access_log_head).ok();
             let has_new_head = std::mem::replace(&mut state.access_log_head, head) != head;
             let is_modified = has_changed || has_new_head || state.tasks != message.tasks;
@@ -138,7 +144,23 @@ impl Assignment {
         }
     }
 
-    async fn save(&self) {
+    /// Returns whether a policy prunes the cluster's backups, or `None` before the first heartbeat.
+    pub(crate) fn has_retention(&self) -> Option<bool> {
+        self.state.borrow().has_retention
+    }
+
+    pub(crate) fn read_history(&self, source: &str) -> ReadHistory {
+        self.state.borrow().saved.reads.get(source).copied().unwrap_or_default()
+    }
+
+    pub(crate) fn set_read_history(&self, source: &str, history: ReadHistory) {
+        self.state.send_if_modified(|state| {
+            state.saved.reads.insert(source.to_owned(), history);
+            false
+        });
+    }
+
+    pub(crate) async fn save(&self) {
         let locked = self.file.lock().await;
         let json = serde_json::to_vec(&self.state.borrow().saved).unwrap_or_default();
         let file = locked.clone();

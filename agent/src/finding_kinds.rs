@@ -47,13 +47,20 @@ proto_types::finding_kinds! {
         "check `strongroom backup list --cluster NAME` and the agent's log for failed or \
          incomplete backups. To back up a cluster even when nothing changes, set a schedule under \
          [backups] in agent.toml";
-    /// An agent has no schedule, so at least one source is backed up only once. Without a schedule,
-    /// only changes in a watched Kubernetes cluster trigger backups. This agent watches no
-    /// cluster, or has a source that is not backed up when the cluster changes.
+    /// An agent has no schedule, so at least one source may be backed up only once. Without a schedule,
+    /// only changes in a watched Kubernetes cluster and the `interval` of a source trigger backups.
+    /// This agent watches no cluster, or has a source that is not backed up when the cluster changes.
     BACKUPS_NOT_SCHEDULED = "backups-not-scheduled", Warning, ByItself,
         "add [backups] with schedule = \"30 2 * * *\" to agent.toml. If an \
          external scheduler runs `strongroom backup now`, silence this finding with schedule = \
          \"never\"";
+    /// A Vault, Consul or NeuVector source is read less often than its `interval` asks. The message
+    /// names the cause: the budget for load or storage, failed reads, or a missing retention policy.
+    /// Scheduled backups continue.
+    INTERVAL_STRETCHED = "interval-stretched", Info, ByItself,
+        "for failed reads, check the agent's log. For a missing policy, run `strongroom policy \
+         default`. To choose the frequency yourself, set the source's interval in agent.toml to a \
+         duration such as \"30m\", or to \"never\"";
     /// A cluster key was missing, and the agent created a new one. The new cluster key decrypts all
     /// new backups. It also decrypts older backups: the agent still had the keys that encrypt
     /// their data, and saved those keys under the new cluster key.

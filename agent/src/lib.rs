@@ -12,6 +12,7 @@ pub mod finding_kinds;
 mod guards;
 pub mod health;
 mod heartbeat;
+pub mod interval;
 pub mod keys;
 mod local_api;
 mod platform;

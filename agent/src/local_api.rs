@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
 use crate::assignment::Assignment;
-use crate::backup::{BackupOrigin, BackupRequest, Engine, EngineStatus};
+use crate::backup::{BackupOrigin, BackupRequest, Engine, EngineStatus, settle_changes};
 use crate::backup_error::BackupError;
 use crate::config::Config;
 use crate::config::reload::ConfigFile;
@@ -101,7 +101,7 @@ pub(crate) struct LocalAgentService {
     cluster: String,
     env: Env,
     engine: Arc<tokio::sync::Mutex<Engine>>,
-    /// Held during a backup of all sources, which releases the engine while it takes snapshots.
+    /// Held during a backup that releases the engine while it takes snapshots.
     all_sources: Arc<tokio::sync::Mutex<()>>,
     /// Read-locked during work that continues while the engine is free, such as a drill.
     work: Arc<RwLock<()>>,
@@ -237,7 +237,7 @@ impl LocalAgentService {
         &self,
         origin: BackupOrigin,
     ) -> Result<v1::Point, BackupError> {
-        let _turn = self.all_sources.lock().await;
+        let _turn = self.wait_for_turn().await;
         let engine = self.engine.clone().lock_owned().await;
         self.prefetch_and_back_up(
             engine,
@@ -246,6 +246,52 @@ impl LocalAgentService {
         )
         .await
         .0
+    }
+
+    /// Waits until no other backup takes snapshots.
+    pub(crate) async fn wait_for_turn(&self) -> OwnedMutexGuard<()> {
+        self.all_sources.clone().lock_owned().await
+    }
+
+    /// Backs up a source whose interval is due, and also returns the milliseconds that it took. The
+    /// caller must have the turn.
+    ///
+    /// If the source is unreachable, nothing is committed. A failed source would be retried in every
+    /// backup of a Kubernetes change, and would trigger backups of all sources.
+    pub(crate) async fn back_up_source(
+        &self,
+        source: &str,
+    ) -> Result<(v1::Point, u64), BackupError> {
+        Box::pin(self.ensure_session()).await?;
+        let (clock, progress) = (&self.env.clock, Arc::new(NoProgress) as Arc<dyn Progress>);
+        let prefetch = self.engine.lock().await.prefetch(&progress, Some(source));
+        self.update_status(|status| status.is_prefetching = true);
+        let began = clock.elapsed_millis();
+        self.stop.run_until_cancelled(prefetch).await;
+        let prefetch_millis = clock.elapsed_millis() - began;
+        let mut engine = self.engine.lock().await;
+        self.update_status(|status| status.is_prefetching = false);
+        let began = clock.elapsed_millis();
+        let result = match engine.take_prefetch_error(source) {
+            Some(error) => Err(BackupError::Sources(vec![error])),
+            None => {
+                let request =
+                    BackupRequest { changes_only: true, is_interval: true, ..Default::default() };
+                let result = self.back_up(&mut engine, request, progress).await;
+                let (mut followers, status) = (engine.followers().clone(), engine.status());
+                followers
+                    .retain(|name, _| result.is_err() || !status.skipped_sources.contains(name));
+                settle_changes(&followers, result.as_ref().ok());
+                result
+            }
+        };
+        engine.discard_prefetched();
+        Ok((result?, prefetch_millis + clock.elapsed_millis() - began))
+    }
+
+    /// Returns when the source of the newest backup was read, if that is known.
+    pub(crate) fn read_time(&self, source: &str) -> Option<LogTime> {
+        proto_types::lock(&self.status).engine.read_times.get(source).copied()
     }
 
     /// Takes the snapshots while the engine is free for other backups, then backs up all sources.
@@ -259,7 +305,7 @@ impl LocalAgentService {
         if engine.benefits_from_prefetch() && !self.heartbeat_sender.is_standby() {
             progress.on(ProgressEvent::begin(Phase::Scanning));
             let (prefetch, has_waiting) =
-                (engine.prefetch(&progress), engine.has_waiting_sources());
+                (engine.prefetch(&progress, None), engine.has_waiting_sources());
             drop(engine);
             self.update_status(|status| status.is_prefetching = true);
             let mut prefetch = std::pin::pin!(self.stop.run_until_cancelled(prefetch));

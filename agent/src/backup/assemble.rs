@@ -13,7 +13,7 @@ use bundle::{BlobLocation, Item, ItemKey, ItemKind, Piece, SourceReading};
 use proto_types::BundleId;
 
 use super::changes::ItemListChanges;
-use super::decide::BundleUsage;
+use super::decide::{BundleUsage, SnapshotStats};
 use super::findings::was_read;
 use super::previous::PreviousBackup;
 
@@ -285,8 +285,9 @@ impl PinnedBundles {
 
     /// Adds the item's bundles if they fit within the limit, and returns whether they did.
     fn try_pin(&mut self, item: &Item) -> bool {
-        let own = || item.content.iter().filter_map(Piece::config_blob).map(|(bundle, _)| bundle);
-        let more = own().filter(|bundle| !self.bundles.contains(bundle)).collect::<BTreeSet<_>>();
+        let more = bundles_of(item)
+            .filter(|bundle| !self.bundles.contains(bundle))
+            .collect::<BTreeSet<_>>();
         let has_room = self.bundles.len() + more.len() <= self.max;
         if has_room {
             self.bundles.extend(more);
@@ -377,6 +378,39 @@ pub(crate) fn delta_items(surveys: &[SourceSurvey], previous: &PreviousBackup) -
 
 fn names(key: &ItemKey) -> (&str, &[u8]) {
     (&key.source, &key.path)
+}
+
+/// Measures the chunk lists of the named sources, as the previous backup has them.
+pub(crate) fn snapshot_stats(
+    surveys: &[SourceSurvey],
+    sources: &[&str],
+    previous: &PreviousBackup,
+) -> SnapshotStats {
+    let mut stats = SnapshotStats::default();
+    for survey in surveys.iter().filter(|survey| sources.contains(&survey.source.as_str())) {
+        let items = survey.dispositions.iter().filter_map(EntryDisposition::last);
+        let items = items.map(|item| &previous.current.items[item as usize]);
+        for item in items.filter(|item| item.content.len() > 1) {
+            if !survey.is_as_last || previous.base.drift.contains_key(&item.key) {
+                stats.delta_chunks += item.content.len() as u64;
+            }
+            if !survey.is_as_last {
+                stats.bundles += bundles_of(item).collect::<BTreeSet<_>>().len();
+            }
+        }
+    }
+    stats
+}
+
+/// Returns the bundles that cannot be repacked, because they hold a source that is not read.
+pub(crate) fn bundles_of_unread(surveys: &[SourceSurvey], items: &[Item]) -> BTreeSet<BundleId> {
+    let unread = surveys.iter().filter(|survey| survey.is_as_last);
+    let kept = unread.flat_map(|survey| &survey.dispositions).filter_map(EntryDisposition::last);
+    kept.flat_map(|item| bundles_of(&items[item as usize])).collect()
+}
+
+fn bundles_of(item: &Item) -> impl Iterator<Item = BundleId> {
+    item.content.iter().filter_map(Piece::config_blob).map(|(bundle, _)| bundle)
 }
 
 /// Estimates the live bytes of each config bundle. Counts unchanged items, and changed multi-piece

@@ -15,6 +15,17 @@ const BACKUPS_MAX: u64 = 64;
 const BUNDLES_MAX: usize = 48;
 /// Maximum number of config bundles after a full manifest, which leaves headroom for deltas.
 const BUNDLES_KEPT_MAX: usize = 16;
+/// A list of fewer chunks adds too little to a delta to be worth a full manifest.
+const CHUNKS_MIN: u64 = 32;
+
+/// What the snapshots of an agent with several sources add to its other backups.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct SnapshotStats {
+    /// Number of chunks that this delta would list, and every later one again.
+    pub(crate) delta_chunks: u64,
+    /// Number of config bundles that hold the snapshots that this backup reads, and so can repack.
+    pub(crate) bundles: usize,
+}
 
 /// Inputs for choosing between a full manifest and a delta.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,6 +41,7 @@ pub(crate) struct DeltaStats {
     /// Whether something has definitely changed. Items that must be read to find out may be
     /// unchanged, in which case no new backup is needed.
     pub(crate) is_changed: bool,
+    pub(crate) snapshots: SnapshotStats,
 }
 
 /// The reason for writing a full manifest.
@@ -45,6 +57,8 @@ pub(crate) enum FullReason {
     Old,
     /// Too many bundles are needed.
     Bundles,
+    /// The chunk lists that the deltas repeat outweigh a full manifest.
+    Chunks,
 }
 
 impl FullReason {
@@ -56,6 +70,7 @@ impl FullReason {
             Self::Changed => "at least 25% changed",
             Self::Old => "64 backups since the last full manifest",
             Self::Bundles => "too many bundles referenced",
+            Self::Chunks => "deltas repeat a snapshot's chunk list",
         }
     }
 }
@@ -63,6 +78,10 @@ impl FullReason {
 /// Returns the reason for a full manifest, or `None` for a delta.
 pub(crate) fn full_manifest_reason(base: Option<DeltaStats>, asked: bool) -> Option<FullReason> {
     let Some(shape) = base else { return Some(FullReason::First) };
+    // A chunk takes about as much room in a manifest as an item. A list that is a large part of the
+    // manifest is moved into the base at once.
+    let chunks = shape.snapshots.delta_chunks;
+    let repeated = chunks.saturating_mul(shape.backups_since_base.max(CHANGED_DIVISOR));
     if asked {
         Some(FullReason::Asked)
     } else if shape.is_changed
@@ -71,8 +90,10 @@ pub(crate) fn full_manifest_reason(base: Option<DeltaStats>, asked: bool) -> Opt
         Some(FullReason::Changed)
     } else if shape.backups_since_base >= BACKUPS_MAX {
         Some(FullReason::Old)
-    } else if shape.bundles > BUNDLES_MAX {
+    } else if shape.bundles > BUNDLES_MAX || shape.snapshots.bundles > BUNDLES_KEPT_MAX {
         Some(FullReason::Bundles)
+    } else if chunks >= CHUNKS_MIN && repeated >= shape.base_items + chunks {
+        Some(FullReason::Chunks)
     } else {
         None
     }
@@ -89,14 +110,15 @@ pub(crate) struct BundleUsage {
 }
 
 /// Selects the bundles whose items a full manifest rereads and re-encrypts: those that are less
-/// than half live, then those with the fewest live bytes until few enough remain.
-pub(crate) fn repack(usages: &[BundleUsage]) -> BTreeSet<BundleId> {
+/// than half live, then those with the fewest live bytes until few enough remain. If sources that
+/// are not read have further bundles, only half as many remain.
+pub(crate) fn repack(usages: &[BundleUsage], is_shared: bool) -> BTreeSet<BundleId> {
     let half_dead = |usage: &&BundleUsage| usage.live.saturating_mul(2) < usage.total;
     let mut gone: BTreeSet<BundleId> =
         usages.iter().filter(half_dead).map(|usage| usage.bundle).collect();
     let mut kept: Vec<&BundleUsage> = usages.iter().filter(|usage| !half_dead(usage)).collect();
     // Reserve one slot for the bundle that receives the repacked items.
-    let room = BUNDLES_KEPT_MAX - 1;
+    let room = if is_shared { BUNDLES_KEPT_MAX / 2 } else { BUNDLES_KEPT_MAX } - 1;
     if kept.len() > room {
         kept.sort_by_key(|usage| (usage.live, usage.bundle));
         gone.extend(kept[..kept.len() - room].iter().map(|usage| usage.bundle));
@@ -179,7 +201,24 @@ mod tests {
         backups_since_base: 5,
         bundles: 7,
         is_changed: true,
+        snapshots: SnapshotStats { delta_chunks: 0, bundles: 0 },
     };
+
+    #[test]
+    fn decide_moves_repeated_chunk_lists_into_the_base() {
+        for (base_items, backups_since_base, delta_chunks, bundles, expected) in [
+            // A snapshot of 1 GB is never repeated, even beside 10,000 objects.
+            (10_000, 1, 4000, 5, Some(FullReason::Chunks)),
+            (10_000, 16, 640, 1, None),
+            (10_000, 17, 640, 1, Some(FullReason::Chunks)),
+            (100, 63, 31, 16, None),
+            (100, 1, 31, 17, Some(FullReason::Bundles)),
+        ] {
+            let snapshots = SnapshotStats { delta_chunks, bundles };
+            let shape = DeltaStats { base_items, backups_since_base, snapshots, ..SMALL };
+            assert_eq!(full_manifest_reason(Some(shape), false), expected, "{shape:?}");
+        }
+    }
 
     #[test]
     fn decide_full_or_delta() {
@@ -230,13 +269,14 @@ mod tests {
     fn decide_repacks_sparse_and_excess_bundles() {
         let id = |n: u8| BundleId::from_bytes([n; 32]);
         let usage = |n, live, total| BundleUsage { bundle: id(n), live, total };
-        assert_eq!(repack(&[]), BTreeSet::new());
+        assert_eq!(repack(&[], false), BTreeSet::new());
         assert_eq!(
-            repack(&[usage(1, 50, 100), usage(2, 49, 100), usage(3, 0, 10)]),
+            repack(&[usage(1, 50, 100), usage(2, 49, 100), usage(3, 0, 10)], false),
             BTreeSet::from([id(2), id(3)])
         );
         let many: Vec<BundleUsage> = (0..40).map(|n| usage(n, 100 + u64::from(n), 150)).collect();
-        let gone = repack(&many);
+        assert_eq!(repack(&many, true).len(), 33);
+        let gone = repack(&many, false);
         assert_eq!(gone.len(), 25);
         assert!(gone.contains(&id(0)) && gone.contains(&id(24)) && !gone.contains(&id(25)));
     }

@@ -21,6 +21,9 @@ mod previous;
 mod readings;
 mod version_cache;
 
+use std::collections::BTreeSet;
+
+use backup::source::ChangeWatchers;
 use bundle::OpenError;
 use proto::v1;
 
@@ -35,6 +38,30 @@ pub(crate) fn failed_sources(backup: &v1::Point) -> impl Iterator<Item = &str> {
 /// Returns the sources for which a backup has missing or outdated items.
 pub(crate) fn incomplete_sources(backup: &v1::Point) -> impl Iterator<Item = &str> {
     sources_in(backup, v1::ProofState::Unproved)
+}
+
+/// Records with the watchers whether a backup has their changes. Returns its incomplete sources, or
+/// `None` if it must be retried.
+pub(crate) fn settle_changes(
+    followers: &ChangeWatchers,
+    backup: Option<&v1::Point>,
+) -> Option<BTreeSet<String>> {
+    match backup {
+        Some(backup) => {
+            let is_read = |name: &String| failed_sources(backup).all(|failed| failed != name);
+            followers.iter().filter(|it| is_read(it.0)).for_each(|it| it.1.committed());
+            // A disconnected watcher triggers a backup when it reconnects.
+            let failed = failed_sources(backup).filter_map(|source| followers.get(source));
+            let missing: Vec<_> = failed.filter(|follower| !follower.is_stale()).collect();
+            missing.iter().for_each(|follower| follower.requeue());
+            let incomplete = incomplete_sources(backup).map(str::to_owned).collect();
+            missing.is_empty().then_some(incomplete)
+        }
+        None => {
+            followers.values().for_each(|follower| follower.requeue());
+            None
+        }
+    }
 }
 
 fn sources_in(backup: &v1::Point, state: v1::ProofState) -> impl Iterator<Item = &str> {

@@ -1,9 +1,13 @@
-//! The `[backups]` table: the backup schedule.
+//! The `[backups]` table: the backup schedule, and the intervals of the sources.
 
 use std::sync::Arc;
 
+use backup::source::{SourceConfig, SourceTable};
+use jiff::SignedDuration;
 use proto::schedule::Schedule;
 use serde::Deserialize;
+
+use crate::interval::ReadInterval;
 
 /// Settings for scheduled backups.
 #[derive(Debug, Clone)]
@@ -39,6 +43,37 @@ impl RawBackups {
     /// Returns whether the config explicitly disables the schedule, as opposed to omitting it.
     pub(super) fn is_disabled(&self) -> bool {
         self.schedule.as_ref().is_some_and(|schedule| schedule.trim().eq_ignore_ascii_case(NEVER))
+    }
+
+    /// Validates a source's `interval`. Returns `None` if the source is read only on the schedule.
+    pub(super) fn interval(
+        &self,
+        text: Option<&str>,
+        source: &SourceConfig,
+        table: &mut SourceTable<'_>,
+    ) -> Option<ReadInterval> {
+        let Some(auto) = source.settings.auto_interval() else {
+            if text.is_some() {
+                let problem = "applies only to Vault, Consul and NeuVector sources: remove it";
+                table.problem("interval", problem);
+            }
+            return None;
+        };
+        let text = text.unwrap_or("auto").trim().to_ascii_lowercase();
+        let (millis, is_auto) = match (text.as_str(), text.parse::<SignedDuration>()) {
+            (NEVER, _) => return None,
+            ("auto", _) if self.is_disabled() => return None,
+            ("auto", _) => (auto.as_secs() * 1000, true),
+            (_, Ok(fixed)) if (60..=24 * 3600).contains(&fixed.as_secs()) => {
+                (fixed.as_secs().unsigned_abs() * 1000, false)
+            }
+            _ => {
+                let valid = "use \"auto\", \"never\", or a duration from \"1m\" to \"24h\"";
+                table.problem("interval", format!("{text:?}: {valid}"));
+                return None;
+            }
+        };
+        Some(ReadInterval { millis, is_auto })
     }
 
     pub(super) fn check(&self, problems: &mut Vec<String>) -> Option<BackupsConfig> {

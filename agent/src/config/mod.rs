@@ -5,6 +5,7 @@ mod backups;
 mod loss_detection;
 pub(crate) mod reload;
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -19,6 +20,8 @@ use serde::de::IgnoredAny;
 use source_kubernetes::{KubeConnection, SecretLocation};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue, Error};
+
+use crate::interval::ReadInterval;
 
 pub use backup::source::SourceConfig;
 pub use backups::BackupsConfig;
@@ -61,6 +64,8 @@ pub struct Config {
     pub loss_detection: LossDetectionConfig,
     /// The sources to back up.
     pub sources: Vec<SourceConfig>,
+    /// The sources that are also read between scheduled backups, by name.
+    pub intervals: BTreeMap<String, ReadInterval>,
 }
 
 /// Upload settings.
@@ -209,6 +214,7 @@ impl Config {
             problems.push("sources: no sources are configured: add a [[sources]] table".to_owned());
         }
         let mut sources: Vec<SourceConfig> = Vec::new();
+        let mut intervals = BTreeMap::new();
         for value in tables {
             let mut table = SourceTable {
                 value,
@@ -222,7 +228,10 @@ impl Config {
                 let is_own = has_key_at(&table.value, error.span());
                 syntax(&error, if is_own { &COMMON_SOURCE_KEYS } else { &[] })
             });
-            sources.extend(source?);
+            let Some((source, interval)) = source? else { continue };
+            let interval = raw.backups.interval(interval.as_deref(), &source, &mut table);
+            intervals.extend(interval.map(|interval| (source.name.clone(), interval)));
+            sources.push(source);
         }
         let backups = raw.backups.check(&mut problems);
         raw.loss_detection.check(&sources, &mut problems);
@@ -248,6 +257,7 @@ impl Config {
             stale_after_hours: raw.backups.stale_after_hours,
             loss_detection: raw.loss_detection,
             sources,
+            intervals,
         })
     }
 }
@@ -270,21 +280,22 @@ fn check_secret(base: &Path, raw: RawStoreSecret, problems: &mut Vec<String>) ->
     SecretLocation { connection, namespace: raw.namespace, name: raw.name }
 }
 
-/// Keys that every source has.
-const COMMON_SOURCE_KEYS: [&str; 2] = ["kind", "name"];
+/// Keys of a source that the agent reads itself.
+const COMMON_SOURCE_KEYS: [&str; 3] = ["kind", "name", "interval"];
 
 #[derive(Deserialize)]
 struct CommonSourceFields {
     kind: String,
     name: Option<String>,
+    interval: Option<String>,
 }
 
-/// Parses one `[[sources]]` table, reporting invalid values to `table`.
+/// Parses one `[[sources]]` table, reporting invalid values to `table`. Also returns its `interval`.
 fn read_source(
     table: &mut SourceTable<'_>,
     others: &[SourceConfig],
-) -> Result<Option<SourceConfig>, Error> {
-    let CommonSourceFields { kind, name } = table.deserialize()?;
+) -> Result<Option<(SourceConfig, Option<String>)>, Error> {
+    let CommonSourceFields { kind, name, interval } = table.deserialize()?;
     if let DeValue::Table(keys) = table.value.get_mut() {
         COMMON_SOURCE_KEYS.iter().for_each(|key| drop(keys.remove(*key)));
     }
@@ -304,7 +315,7 @@ fn read_source(
         table.problem("kind", format!("unknown kind {kind:?}: supported kinds are {known}"));
         return Ok(None);
     };
-    Ok(Some(SourceConfig { name, kind: Some(known), settings: (known.read)(table)? }))
+    Ok(Some((SourceConfig { name, kind: Some(known), settings: (known.read)(table)? }, interval)))
 }
 
 /// Returns whether `span` is a key of the table itself, rather than of a nested table.

@@ -205,6 +205,33 @@ fn config_of_a_schedule() {
 }
 
 #[test]
+fn config_of_an_interval() {
+    const CONSUL: &str = "[[sources]]\nkind = \"consul\"\naddress = \"http://consul:8500\"\n";
+    const NEVER: &str = "[backups]\nschedule = \"never\"\n";
+    let parse =
+        |tables: &str| Config::parse(Path::new("/conf/agent.toml"), &format!("{GOOD}{tables}"));
+    for (tables, expected) in [
+        (String::new(), None),
+        (CONSUL.to_owned(), Some((5, true))),
+        ("[[sources]]\nkind = \"neuvector\"\napi_key_file = \"k\"\n".to_owned(), Some((15, true))),
+        (format!("{CONSUL}interval = \"never\"\n"), None),
+        (format!("{CONSUL}{NEVER}"), None),
+        (format!("{CONSUL}interval = \"1h30m\"\n{NEVER}"), Some((90, false))),
+    ] {
+        let interval = parse(&tables).unwrap().intervals.into_values().next();
+        assert_eq!(interval.map(|it| (it.millis / 60_000, it.is_auto)), expected, "{tables}");
+    }
+    for (source, value, expected) in [
+        (CONSUL, "59s", "sources.interval: \"59s\": use"),
+        (CONSUL, "often", "sources.interval: \"often\": use"),
+        ("", "5m", "sources.interval: applies only to"),
+    ] {
+        let error = parse(&format!("{source}interval = {value:?}\n")).unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[test]
 fn config_of_controllers() {
     use source_kubernetes::AutoRestore;
     let begin = GOOD.find("[[sources]]").unwrap();

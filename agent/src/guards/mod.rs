@@ -21,20 +21,23 @@ use crate::backup_error::BackupError;
 use crate::config::Config;
 use crate::finding_kinds::{
     AGENT_CONFIG_REJECTED, AGENT_DISK_FULL, BACKUP_FAILING, BACKUPS_NOT_SCHEDULED, BACKUPS_TOO_OLD,
+    INTERVAL_STRETCHED,
 };
 use crate::health::findings;
 use crate::local_api::LocalAgentService;
+use crate::triggers::interval;
 use crate::triggers::scheduled::missing_schedule;
 use saved_state::{GuardStateFile, SavedGuardState};
 
 const GUARD_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Findings about the agent itself, which clear when their cause is gone.
-const AGENT_FINDING_KINDS: [&FindingKind; 5] = [
+const AGENT_FINDING_KINDS: [&FindingKind; 6] = [
     &BACKUPS_TOO_OLD,
     &BACKUP_FAILING,
     &BACKUPS_NOT_SCHEDULED,
     &AGENT_DISK_FULL,
     &AGENT_CONFIG_REJECTED,
+    &INTERVAL_STRETCHED,
 ];
 const HOUR_MILLIS: u64 = 3_600_000;
 
@@ -158,7 +161,7 @@ fn agent_findings(
     let unscheduled =
         missing_schedule::finding(config).filter(|_| !service.assignment().has_schedule());
     let found = [too_old, failing, service.disk().finding(), unscheduled, service.config_finding()];
-    found.into_iter().flatten()
+    found.into_iter().flatten().chain(interval::finding(config, service.assignment()))
 }
 
 async fn start_guards(

@@ -43,7 +43,7 @@ use crate::heartbeat::AgentHeartbeatSender;
 use crate::keys::identity_secret::{IdentitySecret, StateMirror};
 use crate::local_api::{CurrentAgentService, LocalAgentService, PausedAgent, SocketError};
 use crate::state_dir::StateDir;
-use crate::triggers::{on_change, requests, scheduled};
+use crate::triggers::{interval, on_change, requests, scheduled};
 
 const SESSION_DELAY_MIN: Duration = Duration::from_millis(500);
 const SESSION_DELAY_MAX: Duration = Duration::from_secs(30);
@@ -322,6 +322,7 @@ async fn run_tasks(
         error = Box::pin(on_change::run_change_backups(service, followers)) => error,
         error = Box::pin(key_polling::poll_key_changes(service, config.key_check)) => error,
         error = Box::pin(scheduled::run(service, config, env)) => error,
+        error = Box::pin(interval::run(service, config, env)) => error,
         error = Box::pin(requests::run(service, config, env)) => error,
         error = Box::pin(access::run(service, env)) => error,
         error = Box::pin(guards::run_guards(service, config, (followers, backups), env, &stop)) => error,

@@ -13,7 +13,7 @@ use proto_types::Code;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::backup::{failed_sources, incomplete_sources};
+use crate::backup::settle_changes;
 use crate::backup_error::BackupError;
 use crate::local_api::LocalAgentService;
 
@@ -122,23 +122,12 @@ async fn back_up(
     service: &LocalAgentService,
     followers: &ChangeWatchers,
 ) -> Result<Option<BTreeSet<String>>, BackupError> {
-    match service.back_up_changes().await {
-        Ok(backup) => {
-            let is_read = |name: &String| failed_sources(&backup).all(|failed| failed != name);
-            followers.iter().filter(|it| is_read(it.0)).for_each(|it| it.1.committed());
-            // A disconnected watcher triggers a backup when it reconnects.
-            let failed = failed_sources(&backup).filter_map(|source| followers.get(source));
-            let missing: Vec<_> = failed.filter(|follower| !follower.is_stale()).collect();
-            missing.iter().for_each(|follower| follower.requeue());
-            let incomplete = incomplete_sources(&backup).map(str::to_owned).collect();
-            Ok(missing.is_empty().then_some(incomplete))
-        }
+    let result = service.back_up_changes().await;
+    let incomplete = settle_changes(followers, result.as_ref().ok());
+    match result {
         // A newer agent of the cluster is active.
         Err(error) if error.code() == Code::StaleEpoch => Err(error),
-        // The code that ran the backup has already logged the error.
-        Err(_) => {
-            followers.values().for_each(|follower| follower.requeue());
-            Ok(None)
-        }
+        // The code that ran the backup has already logged any other error.
+        _ => Ok(incomplete),
     }
 }

@@ -8,6 +8,7 @@ use std::fmt::Debug;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bundle::{Item, ItemKind};
 use proto::env::Env;
@@ -148,7 +149,12 @@ pub trait SourceSettings: Any + Debug + Send + Sync {
     /// The agent opens such a source before the backup starts, so that it delays no other source.
     /// `open` then sees only the source's own previous items.
     fn is_prefetched(&self) -> bool {
-        false
+        self.auto_interval().is_some()
+    }
+
+    /// Returns the time between reads for `interval = "auto"`, if the source has an interval.
+    fn auto_interval(&self) -> Option<Duration> {
+        None
     }
 
     /// Returns whether a costly source must be read after all, because its keys or other data

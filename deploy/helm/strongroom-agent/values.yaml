@@ -18,6 +18,8 @@ sources:
   #   app_binding: vault/vault
   # - kind: neuvector
   #   api_key_file: /etc/neuvector-api/key
+  #   # Vault and Consul are read every 5 minutes, and NeuVector every 15, within budgets for load and storage.
+  #   interval: auto    # or never, or a duration such as 30m
 
 # Lets teams restore their own namespace with a NamespaceRestore resource, and installs its CRD.
 # You also opt in each namespace. See docs/restore-requests.md.

@@ -2,6 +2,7 @@
 //! from its settings.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use backup::source::{
     GuardContext, SettingsFingerprint, Source, SourceError, SourceGuard, SourceKind,
@@ -45,6 +46,10 @@ impl SourceSettings for NeuVectorConfig {
 
     fn is_costly(&self) -> bool {
         true
+    }
+
+    fn auto_interval(&self) -> Option<Duration> {
+        Some(Duration::from_secs(15 * 60))
     }
 
     fn open(

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use backup::source::{
     SettingsFingerprint, Source, SourceConfig, SourceError, SourceKind, SourceOpenContext,
@@ -153,8 +154,8 @@ impl SourceSettings for VaultConfig {
         true
     }
 
-    fn is_prefetched(&self) -> bool {
-        true
+    fn auto_interval(&self) -> Option<Duration> {
+        Some(Duration::from_secs(5 * 60))
     }
 
     fn open(

@@ -161,7 +161,9 @@ async fn neuvector_backups_complete_with_reader_key_and_export_retries() {
     ] {
         assert_eq!(item(&shown, path)["secret"], is_key, "{path}");
     }
-    assert_eq!(show(&agent, back_up_complete(&agent).await).await["added_bytes"], 0);
+    // An unchanged export adds only a manifest, with the time at which it was read.
+    let again = show(&agent, back_up_complete(&agent).await).await;
+    assert!(again["added_bytes"].as_u64().unwrap() < 4096, "{}", again["added_bytes"]);
     let files = fleet.scratch("files");
     restore(&agent, backup, &["--source", "neuvector", "--to", text(&files)]).await.success();
     let server =

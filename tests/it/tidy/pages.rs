@@ -83,7 +83,7 @@ async fn operations_every_key_of_the_config_files_is_explained() {
             };
             expected.retain(|key| !inner(key));
             if heading == "[[sources]]" {
-                let is_common = |key: &String| ["kind", "name"].contains(&key.as_str());
+                let is_common = |key: &String| ["kind", "name", "interval"].contains(&key.as_str());
                 expected.retain(|key| is_common(key) == kind.is_empty());
             }
             let rows = text.lines().filter_map(|line| line.strip_prefix("| `")?.split_once('`'));

@@ -163,7 +163,8 @@ impl BackupRun<'_> {
             v1::commit_point_request::Content::Unchanged(_) => parent.clone().unwrap_or_default(),
         };
         let (requested, tasks) = match &self.request.origin {
-            BackupOrigin::Own => (false, Vec::new()),
+            // Like requested backups, frequent reads must not displace those that `last` keeps.
+            BackupOrigin::Own => (self.request.is_interval, Vec::new()),
             // A task is done only when every source has been read.
             BackupOrigin::Requested { .. } if self.request.skips_prefetched => (true, Vec::new()),
             BackupOrigin::Requested { tasks } => (true, tasks.clone()),

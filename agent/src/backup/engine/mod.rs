@@ -20,6 +20,7 @@ mod rewrap;
 mod run;
 mod session;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
@@ -70,6 +71,9 @@ pub struct BackupRequest {
     pub is_follow_up: bool,
     /// Do not wait for snapshots that are still being prefetched.
     pub skips_prefetched: bool,
+    /// A source's interval is due. Only prefetched snapshots and working watches are read. Requires
+    /// `changes_only`.
+    pub is_interval: bool,
 }
 
 /// The initiator of a backup.
@@ -101,6 +105,10 @@ pub struct EngineStatus {
     pub lacks_a_source: bool,
     /// Whether several coordinators are configured but no two have confirmed the last backup.
     pub is_unconfirmed: bool,
+    /// When each source of the newest backup was read, if that is known.
+    pub read_times: BTreeMap<String, LogTime>,
+    /// The sources that the last backup did not try to read.
+    pub skipped_sources: Vec<String>,
 }
 
 /// Runs the backups of one cluster.
@@ -270,7 +278,10 @@ impl Engine {
 
     pub fn status(&self) -> EngineStatus {
         let (lacks_a_source, is_unconfirmed) = (self.lacks_a_source(), self.is_unconfirmed());
-        EngineStatus { lacks_a_source, is_unconfirmed, ..self.status.clone() }
+        let readings = self.previous.iter().flat_map(|previous| &previous.readings);
+        let readings = readings.filter(|reading| reading.read_ms > LogTime::ZERO);
+        let read_times = readings.map(|it| (it.source.clone(), it.read_ms)).collect();
+        EngineStatus { lacks_a_source, is_unconfirmed, read_times, ..self.status.clone() }
     }
 
     /// Returns whether the newest backup lacks a source. Returns `false` if that backup exists but
@@ -371,7 +382,9 @@ impl Engine {
             }
         };
         let items = outcome.backup.items;
-        let backup = self.finish_backup(outcome, spool, is_partial).await?;
+        let skipped = run.skipped_sources.get().cloned().unwrap_or_default();
+        let is_partial = if run.request.is_interval { !skipped.is_empty() } else { is_partial };
+        let backup = self.finish_backup(outcome, spool, skipped, is_partial).await?;
         progress.on(ProgressEvent { items, ..ProgressEvent::begin(Phase::Done) });
         Ok(backup)
     }
@@ -382,6 +395,7 @@ impl Engine {
         &mut self,
         outcome: BackupRunOutcome,
         spool: PathBuf,
+        skipped: Vec<String>,
         is_partial: bool,
     ) -> Result<v1::Point, BackupError> {
         let BackupRunOutcome {
@@ -398,8 +412,11 @@ impl Engine {
         self.status.head_sequence = backup.sequence;
         self.status.incomplete = findings::incomplete(&source_issues);
         self.status.read_failures = read_failures;
-        self.tables.record(&previous.current.source_statuses, &self.env).await;
-        for status in &previous.current.source_statuses {
+        let mut attempted = previous.current.source_statuses.clone();
+        attempted.retain(|status| !skipped.contains(&status.source));
+        self.status.skipped_sources = skipped;
+        self.tables.record(&attempted, &self.env).await;
+        for status in &attempted {
             if let Some(follower) = self.followers.get(&status.source)
                 && findings::was_read(&status.state)
             {

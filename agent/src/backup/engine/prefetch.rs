@@ -85,10 +85,18 @@ impl Engine {
     }
 
     /// Returns a future that opens the prefetched sources concurrently, without using the engine.
-    pub(crate) fn prefetch(&self, progress: &Arc<dyn Progress>) -> BoxFuture<'static, ()> {
+    /// If one source is `due`, it opens only that one, and does not wait for it to become ready.
+    pub(crate) fn prefetch(
+        &self,
+        progress: &Arc<dyn Progress>,
+        due: Option<&str>,
+    ) -> BoxFuture<'static, ()> {
+        // A backup can skip a source only if it knows that source's issues.
+        let (only, is_partial) = (due.filter(|_| self.reported.is_some()), due.is_some());
         let (previous, over) = (self.previous.as_ref(), CancellationToken::new());
         let slow = self.config.sources.iter().filter(|source| source.settings.is_prefetched());
         let tasks: Vec<_> = slow
+            .filter(|source| only.is_none_or(|only| only == source.name))
             .map(|config| {
                 let (config, env, over) = (config.clone(), self.env.clone(), over.clone());
                 let (sources, state_dir) =
@@ -105,7 +113,7 @@ impl Engine {
                         items: &base,
                         metadata: &metadata,
                         follower: None,
-                        is_partial: false,
+                        is_partial,
                         progress: &progress,
                         over: &over,
                         started,
@@ -124,6 +132,13 @@ impl Engine {
             // After a panic, the backup opens the source itself and reports the error.
             join_all(tasks).await;
         })
+    }
+
+    /// Removes and returns the error with which a prefetch of the source has failed.
+    pub(crate) fn take_prefetch_error(&self, source: &str) -> Option<SourceError> {
+        let mut all = self.prefetched.lock();
+        all.get(source).filter(|it| it.opened.is_err())?;
+        all.remove(source)?.opened.err()
     }
 
     /// Drops the snapshots that no backup has used.

@@ -230,7 +230,8 @@ impl BackupRun<'_> {
         let is_partial = self.request.changes_only || self.request.is_follow_up;
         let (is_reported, skips_prefetched) =
             (self.engine.reported.is_some(), self.request.skips_prefetched);
-        let prefetched = (!is_partial).then(|| self.engine.prefetched.clone());
+        let is_interval = self.request.is_interval && !self.request.is_follow_up;
+        let prefetched = (!is_partial || is_interval).then(|| self.engine.prefetched.clone());
         let survey = move |config: &SourceConfig| {
             let previous = previous.as_deref();
             let follower = followers.get(&config.name);
@@ -249,9 +250,12 @@ impl BackupRun<'_> {
             let opened = prefetched.as_ref().and_then(|all| all.take(&config.name, previous));
             let is_deferred =
                 skips_prefetched && config.settings.is_prefetched() && opened.is_none();
-            if (is_partial || is_deferred)
+            let is_skipped = match is_interval {
+                true => opened.is_none() && follower.is_none_or(|follower| follower.is_stale()),
+                false => (is_partial || is_deferred) && config.settings.is_costly(),
+            };
+            if is_skipped
                 && is_reported
-                && config.settings.is_costly()
                 && !config.settings.has_changed_keys(&config.name, &opening)
                 && let Some(survey) =
                     previous.and_then(|p| SourceSurvey::of_skipped(&config.name, p))
@@ -489,7 +493,13 @@ impl BackupRun<'_> {
         surveys: &[SourceSurvey],
         previous: Option<&PreviousBackup>,
     ) -> Option<FullReason> {
+        let sources = &self.engine.config.sources;
+        // A snapshot can burden only the backups of another source.
+        let snapshots =
+            sources.iter().filter(|it| sources.len() > 1 && it.settings.is_prefetched());
+        let snapshots: Vec<&str> = snapshots.map(|it| it.name.as_str()).collect();
         let shape = previous.map(|previous| DeltaStats {
+            snapshots: assemble::snapshot_stats(surveys, &snapshots, previous),
             base_items: previous.base.items,
             delta_items: assemble::delta_items(surveys, previous),
             backups_since_base: previous
@@ -521,8 +531,10 @@ impl BackupRun<'_> {
             return Ok(previous.config_bundles());
         }
         let sizes = self.bundle_sizes(previous).await?;
-        let usages = assemble::usages(surveys, &previous.current.items, &sizes);
-        let repacked = decide::repack(&usages);
+        let mut usages = assemble::usages(surveys, &previous.current.items, &sizes);
+        let pinned = assemble::bundles_of_unread(surveys, &previous.current.items);
+        usages.retain(|usage| !pinned.contains(&usage.bundle));
+        let repacked = decide::repack(&usages, !pinned.is_empty());
         for survey in surveys {
             survey.read_again(previous, &repacked);
         }

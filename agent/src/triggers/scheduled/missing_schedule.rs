@@ -18,11 +18,11 @@ pub(crate) fn finding(config: &Config) -> Option<v1::Finding> {
     let message = match watches_any_source(config) {
         _ if config.backups.is_some() || config.is_schedule_disabled => return None,
         true if !is_costly => return None,
-        true => {
-            "the agent has no schedule: Vault, Consul, NeuVector and command sources are backed \
-             up only once, because Kubernetes changes do not trigger them"
+        _ if is_costly => {
+            "the agent has no schedule: Vault, Consul and NeuVector sources are backed up only as \
+             often as their interval allows, and command sources only once"
         }
-        false => {
+        _ => {
             "no backups will run after the first: the agent has no schedule and does not watch a \
              Kubernetes cluster"
         }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use coordinator_core::{
-    AgentSchedules, Cluster, CronSchedule, Drill, PrincipalId, ProtectionPlan,
+    AgentSchedules, Cluster, CronSchedule, Drill, PrincipalId, ProtectionPlan, RetentionPlan,
     RetentionPolicyDefinition, State, TaskKind,
 };
 use proto::v1;
@@ -175,5 +175,7 @@ pub(crate) fn assignment(state: &State, cluster: &Cluster) -> v1::AgentAssignmen
         tasks: tasks.collect(),
         access_log_head: crate::service::access::head_hash(state),
         needs_backup: cluster.awaits_agent(),
+        has_retention: RetentionPlan::of(state.policies(), &cluster.labels)
+            != RetentionPlan::Everything,
     }
 }

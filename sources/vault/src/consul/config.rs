@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use backup::source::{
     SettingsFingerprint, Source, SourceError, SourceKind, SourceOpenContext, SourceSettings,
@@ -92,8 +93,8 @@ impl SourceSettings for ConsulConfig {
         true
     }
 
-    fn is_prefetched(&self) -> bool {
-        true
+    fn auto_interval(&self) -> Option<Duration> {
+        Some(Duration::from_secs(5 * 60))
     }
 
     fn open(

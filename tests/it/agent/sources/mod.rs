@@ -4,6 +4,7 @@
 mod command;
 mod custom_source;
 mod filters;
+mod interval;
 mod large_keys;
 mod source_config;
 mod source_errors;
