@@ -21,6 +21,7 @@ mod report;
 mod strongroom;
 mod ui;
 mod vault;
+mod vault_day;
 
 use std::path::PathBuf;
 
@@ -138,6 +139,8 @@ enum BenchmarkGroup {
     Ui,
     /// One secret from a Vault snapshot of 100 MB, compared with restoring a scratch Vault
     Vault,
+    /// A simulated day and month of the default interval, for an idle, a busy and a 1 GB Vault
+    VaultDay,
 }
 
 fn main() -> Result<()> {
@@ -272,6 +275,9 @@ fn peers(arguments: &PeersArgs) -> Result<()> {
     }
     if wanted(BenchmarkGroup::Vault) {
         vault::measure(&program, &work, arguments.tenfold, &mut report)?;
+    }
+    if wanted(BenchmarkGroup::VaultDay) {
+        vault_day::measure(&program, &work, &mut report)?;
     }
     report.finish(arguments.check)
 }

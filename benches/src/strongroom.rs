@@ -414,6 +414,14 @@ impl BenchFleet {
         process::run(self.user().args(["backup", "now", "--socket"]).arg(&agent.socket))
     }
 
+    /// Runs a backup, and returns its duration and the bytes that it added.
+    pub(crate) fn measure_backup(&self, agent: &AgentProcess) -> Result<(Duration, u64)> {
+        let arguments = ["--output", "json", "backup", "now", "--socket"];
+        let finished = process::run(self.user().args(arguments).arg(&agent.socket))?;
+        let added = number(&json(&finished)?, "added_bytes").context("no added_bytes")?;
+        Ok((finished.wall, added))
+    }
+
     /// Waits until a cluster has a backup.
     pub(crate) fn wait_for_backup(&self, agent: &AgentProcess) -> Result<()> {
         process::until("the first backup", HEALTHY_DEADLINE, || {

@@ -20,24 +20,24 @@ const DEADLINE: Duration = Duration::from_secs(600);
 
 /// The output of `vault operator init`.
 #[derive(Deserialize)]
-struct VaultInitOutput {
+pub(crate) struct VaultInitOutput {
     unseal_keys_hex: [String; 1],
-    root_token: String,
+    pub(crate) root_token: String,
 }
 
 /// A single-node Vault with Raft storage and default settings.
-struct ScratchVault {
-    server: ServerProcess,
+pub(crate) struct ScratchVault {
+    pub(crate) server: ServerProcess,
     program: PathBuf,
-    address: String,
+    pub(crate) address: String,
     /// The file with the output of `vault operator init`.
-    keys_file: PathBuf,
+    pub(crate) keys_file: PathBuf,
     _ports: [Port; 2],
 }
 
 impl ScratchVault {
     /// Starts and initializes a Vault in a new directory, and waits until it is active.
-    fn start(program: &Path, directory: &Path) -> Result<(Self, VaultInitOutput)> {
+    pub(crate) fn start(program: &Path, directory: &Path) -> Result<(Self, VaultInitOutput)> {
         std::fs::create_dir(directory)?;
         let ports = [Port::reserve(), Port::reserve()];
         let [api, cluster] = ports.each_ref().map(Port::number);
@@ -70,7 +70,7 @@ impl ScratchVault {
         Ok((vault, keys))
     }
 
-    fn run(&self, token: &str, arguments: &[&str]) -> Result<Vec<u8>> {
+    pub(crate) fn run(&self, token: &str, arguments: &[&str]) -> Result<Vec<u8>> {
         let mut command = Command::new(&self.program);
         command.env_clear().env("HOME", self.keys_file.with_file_name(""));
         command.env("VAULT_ADDR", &self.address).env("VAULT_TOKEN", token);
@@ -79,7 +79,7 @@ impl ScratchVault {
     }
 
     /// Repeats a command until it succeeds.
-    fn retry(&mut self, token: &str, arguments: &[&str]) -> Result<Vec<u8>> {
+    pub(crate) fn retry(&mut self, token: &str, arguments: &[&str]) -> Result<Vec<u8>> {
         process::until(&format!("vault {} succeeds", arguments[0]), DEADLINE, || {
             self.server.require_alive()?;
             Ok(self.run(token, arguments).ok())
