@@ -22,8 +22,8 @@ async fn empty_cluster(test: &str, nodes: usize, settings: &str) -> Option<Vault
 }
 
 #[tests::second_tier]
-async fn vault_that_redacts_its_version_is_refused_only_if_it_is_older() {
-    let test = "vault_that_redacts_its_version_is_refused_only_if_it_is_older";
+async fn vault_redacted_version_needs_a_token_or_a_flag() {
+    let test = "vault_redacted_version_needs_a_token_or_a_flag";
     let Some((vault, _fleet, agent)) = start_vault(test).await else {
         return;
     };
@@ -50,14 +50,19 @@ async fn vault_that_redacts_its_version_is_refused_only_if_it_is_older() {
         other.wipe().await;
         let keys = other.path("restored-keys");
         let target = ["--vault-address", &address, "--keys-to", text(&keys)];
-        check(
-            overwrite(&agent, backup, &target).await,
-            Code::InvalidArgument,
-            "initialized with temporary keys",
-        );
+        let unknown = overwrite(&agent, backup, &target).await;
+        unknown.assert_refused(test, Code::InvalidArgument, &["--vault-version"]);
+        assert_eq!(other.seal_status(0).await.expect("it answers")["initialized"], false);
+        let stated = [&target[..], &["--vault-version", version.unwrap_or(VERSIONS[0])]].concat();
+        let output = overwrite(&agent, backup, &stated).await;
+        check(output, Code::InvalidArgument, "older version 1.19.0");
         if !is_older {
             continue;
         }
+        let target = [&target[..], &["--vault-version", VERSIONS[0]]].concat();
+        other.tap.refuse_restores(true);
+        overwrite(&agent, backup, &target).await.assert_refused(test, Code::Unavailable, &[]);
+        other.tap.refuse_restores(false);
 
         // Someone uses the temporary Vault until its upgrade.
         let files =
@@ -95,8 +100,9 @@ async fn vault_older_standby_is_found_although_versions_are_redacted() {
     other.use_version(VERSIONS[2]);
     other.wipe_node(1).await;
 
-    let output =
-        overwrite(&agent, backup, &["--vault-address", &other.addresses().join(",")]).await;
+    // The stated version is wrong for the standby.
+    let target = ["--vault-version", VERSIONS[0], "--vault-address", &other.addresses().join(",")];
+    let output = overwrite(&agent, backup, &target).await;
     assert_eq!(output.exit, 6, "{output:#?}");
     assert!(output.stdout.contains("runs the older version 1.19.0"), "{output:#?}");
 

@@ -47,6 +47,9 @@ pub(crate) struct ServerAccessArgs {
     /// Allow deleting the pod of a KubeVault node that is stuck after undoing a full restore
     #[arg(long)]
     allow_pod_restart: bool,
+    /// The version of a Vault that does not report its product, such as 1.21 or openbao-2.4
+    #[arg(long, value_name = "VERSION")]
+    vault_version: Option<String>,
     /// File with a Consul token [default: the token in CONSUL_HTTP_TOKEN, unless CONSUL_HTTP_ADDR
     /// names another Consul, or the saved bootstrap token]
     #[arg(long, value_name = "FILE")]
@@ -80,6 +83,7 @@ impl ServerAccessArgs {
             ("vault", "--vault-keys", !self.vault_keys.is_empty()),
             ("vault", "--keys-to", self.keys_to.is_some()),
             ("vault", "--allow-pod-restart", self.allow_pod_restart),
+            ("vault", "--vault-version", self.vault_version.is_some()),
             ("consul", "--consul-token-file", self.consul_token_file.is_some()),
             ("consul", "--allow-running-vault", self.allow_running_vault),
             ("neuvector", "--neuvector-key-file", self.neuvector_key_file.is_some()),
@@ -98,6 +102,7 @@ impl ServerAccessArgs {
                 vault::VARIABLES.access(to, self.vault_token_file.as_deref())?;
             (vault.keys, vault.keys_to) = (read_all(&self.vault_keys)?, self.keys_to.clone());
             vault.may_restart_pods = self.allow_pod_restart;
+            vault.server_version.clone_from(&self.vault_version);
         }
         if let Some(to) = to("consul") {
             (consul.tls, consul.token) =

@@ -62,6 +62,10 @@ pub(super) struct VaultArgs {
     /// or an empty Vault
     #[arg(long, requires = "to_vault")]
     allow_pod_restart: bool,
+    /// For a full restore into nodes that do not report their version: the oldest one that they
+    /// run, such as 1.21 or openbao-2.4
+    #[arg(long, value_name = "VERSION", requires = "to_vault")]
+    vault_version: Option<String>,
 }
 
 /// Fails if the shell names a namespace, and the restore could write outside it.
@@ -114,6 +118,7 @@ impl VaultArgs {
             version: self.secret_version,
             may_be_another: self.into_other_vault,
             may_restart_pods: self.allow_pod_restart,
+            server_version: self.vault_version.clone(),
         })))
     }
 }

@@ -56,6 +56,14 @@ impl ServerProduct {
         Some(product)
     }
 
+    /// Parses a version that the user states, such as `1.21` or `openbao-2.4.1`.
+    pub(crate) fn stated(text: &str) -> Option<Self> {
+        let version = text.trim_start_matches("openbao-");
+        let is_valid =
+            version.contains('.') && version.split('.').all(|it| it.parse::<u32>().is_ok());
+        is_valid.then(|| Self { is_openbao: version != text, version: version.to_owned() })
+    }
+
     /// Returns the major and the minor version.
     pub(crate) fn release(&self) -> (u32, u32) {
         let mut numbers = self.version.split('.').map(|number| number.parse().unwrap_or(0));

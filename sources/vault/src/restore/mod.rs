@@ -55,6 +55,8 @@ pub struct VaultTarget {
     pub may_be_another: bool,
     /// Whether a full restore may delete the pod of a stuck KubeVault node.
     pub may_restart_pods: bool,
+    /// The oldest version that the nodes run, for a full restore into nodes that do not report it.
+    pub server_version: Option<String>,
 }
 
 /// The key files from a cluster's other backups, by the generation of the snapshot that is restored. The

@@ -61,17 +61,17 @@ async fn has_same_keys(
     Ok(same * 2 > sample.len())
 }
 
-/// Fails if the target is known to be another cluster, unless the user allows that. An empty set of
-/// nodes means that they are unknown.
+/// Fails if the target is another cluster, unless the user allows that. An empty set of nodes means
+/// that they are unknown, which fails only a full restore.
 pub(super) async fn require_same_cluster(
     consul: &ConsulConnection,
     (snapshot, backed_up): (&Snapshot, &ConsulCatalog),
     live: &ConsulCatalog,
+    is_full: bool,
 ) -> Result<(), RestoreError> {
-    let has_other_nodes = !backed_up.node_ids.is_empty()
-        && !live.node_ids.is_empty()
-        && backed_up.node_ids.is_disjoint(&live.node_ids);
-    if consul.overrides.other_cluster || !has_other_nodes {
+    let is_unknown = backed_up.node_ids.is_empty() || live.node_ids.is_empty();
+    let shares_nodes = !backed_up.node_ids.is_disjoint(&live.node_ids);
+    if consul.overrides.other_cluster || shares_nodes || is_unknown && !is_full {
         return Ok(());
     }
     // Federated datacenters share their ACL system.
@@ -89,12 +89,11 @@ pub(super) async fn require_same_cluster(
             backup::text::escape::plain(&format!(", and is in datacenter {now} instead of {then}"))
         }
     };
-    Err(refusal(
-        Code::WrongCluster,
-        format!(
-            "{} has none of the nodes of the Consul cluster that was backed up{datacenters}; nothing was changed",
-            consul.server.address()
-        ),
-        "check the address. To restore into this cluster anyway, pass --into-other-consul",
-    ))
+    let problem = if is_unknown { "cannot be identified as" } else { "has none of the nodes of" };
+    let message = format!(
+        "{} {problem} the Consul cluster that was backed up{datacenters}; nothing was changed",
+        consul.server.address()
+    );
+    let remedy = "check the address. To restore into this cluster anyway, pass --into-other-consul";
+    Err(refusal(Code::WrongCluster, message, remedy))
 }

@@ -155,7 +155,7 @@ pub(super) async fn plan<'p>(
     .await
     .map_err(unusable_snapshot)?;
     let live = identity::live_nodes(&consul).await?;
-    identity::require_same_cluster(&consul, (&snapshot, catalog), &live).await?;
+    identity::require_same_cluster(&consul, (&snapshot, catalog), &live, false).await?;
     plan_keys(source, consul, chosen, prefixes, &objects).await
 }
 

@@ -130,9 +130,8 @@ async fn primary_datacenter(consul: &ConsulConnection) -> Option<String> {
 }
 
 /// Returns whether other datacenters have joined this one. This request needs no token.
-async fn is_federated(consul: &ConsulConnection) -> bool {
-    let answer = consul.server.get("catalog/datacenters", None).await;
-    answer.and_then(|it| it.json::<Vec<String>>()).is_ok_and(|all| all.len() > 1)
+async fn is_federated(consul: &ConsulConnection) -> Result<bool, ServerError> {
+    Ok(consul.server.get("catalog/datacenters", None).await?.json::<Vec<String>>()?.len() > 1)
 }
 
 /// Fails if the primary has no reachable leader. A restore makes the secondary's leader set up the
@@ -179,7 +178,7 @@ pub(super) async fn plan(
     let is_other_datacenter = before.catalog.datacenter != backup.catalog.datacenter;
     if before.keys > 0 || before.catalog.has_services || is_other_datacenter {
         let backed_up = (&backup.snapshot, &backup.catalog);
-        identity::require_same_cluster(&consul, backed_up, &before.catalog).await?;
+        identity::require_same_cluster(&consul, backed_up, &before.catalog, true).await?;
     }
     let saved = source.file(auth_methods::FILE).await?;
     let saved: Option<AuthMethods> = saved.and_then(|bytes| serde_json::from_slice(&bytes).ok());
@@ -222,7 +221,7 @@ pub(super) async fn plan(
     let is_secondary = primary.is_some();
     let has_mesh = before.marks.keys().any(|path| path.starts_with(b"connect-ca/"));
     match primary {
-        None if !is_federated(&consul).await => replicated.clear(),
+        None if !is_federated(&consul).await? => replicated.clear(),
         Some(primary) if has_mesh && action.writes() => require_primary(&consul, &primary).await?,
         _ => {}
     }

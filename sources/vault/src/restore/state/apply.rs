@@ -12,9 +12,8 @@ use source_http::{
     ServerClient, ServerError, SnapshotAttemptError, SnapshotRetryPolicy, Token, refusal, resumable,
 };
 
-use super::service::{ClusterNodes, ReloadMarker, RunningStandbys, is_own_mount};
-use super::{FullVaultRestore, InitialVaultState, SETTLE_TIMEOUT, compatibility};
-use crate::api::product::ServerProduct;
+use super::service::{ReloadMarker, RunningStandbys, is_own_mount};
+use super::{FullVaultRestore, InitialVaultState, SETTLE_TIMEOUT};
 use crate::api::{ActiveVaultNode, Canary, FORCE, SNAPSHOT, VaultEndpoints, root_token};
 use crate::key_file::KeyFile;
 use crate::restore::nodes::{self, NodeWait, PAUSE};
@@ -91,6 +90,7 @@ impl FullVaultRestore<'_> {
         self.start = InitialVaultState::Serving(Box::new(
             preflight::check_target(&self.connection, &self.nodes, &self.backup).await?,
         ));
+        self.survey().await;
         self.decide()
     }
 
@@ -169,25 +169,6 @@ impl FullVaultRestore<'_> {
         })
     }
 
-    /// Adds the members whose addresses were not given, because they seal themselves when the unseal
-    /// keys change, and the cluster needs them for a quorum.
-    pub(super) async fn include_all_members(&mut self) {
-        let InitialVaultState::Serving(serving) = &self.start else { return };
-        if serving.changes_keys && self.nodes.len() < serving.now.members() {
-            let members = serving.now.members();
-            let all = ClusterNodes::discover(
-                &self.connection.nodes,
-                &self.nodes,
-                members,
-                &serving.token,
-            )
-            .await;
-            if all.reachable.len() > self.nodes.len() {
-                self.nodes = all.reachable;
-            }
-        }
-    }
-
     /// Waits while the nodes name a leader that is not theirs, as they do until their first election.
     pub(super) async fn wait_for_own_leader(
         &self,
@@ -218,9 +199,11 @@ impl FullVaultRestore<'_> {
             return None;
         }
         self.standbys = RunningStandbys::Unmarked;
-        let nodes =
-            ClusterNodes::discover(&self.connection.nodes, &self.nodes, members, token).await;
-        self.discovered = nodes.reachable;
+        // The survey did not find the nodes that have joined a temporary Vault.
+        if self.discovered.is_empty() {
+            self.discovered = self.nodes.clone();
+            self.discovered.retain(|node| !node.seal_status.sealed);
+        }
         let marker = ReloadMarker::add(active, token).await?;
         if marker.reaches(&self.discovered, token).await {
             self.standbys = RunningStandbys::Marked;
@@ -290,36 +273,6 @@ impl FullVaultRestore<'_> {
         refusal(error.code(), text, remedy)
     }
 
-    /// Refuses an older server that reveals its version only to a token, which the plan may have lacked.
-    pub(super) async fn require_redacted_version(&self, token: &Token) -> Result<(), RestoreError> {
-        let is_redacted = self.product.as_ref().is_some_and(|it| it.version.is_empty());
-        if !is_redacted || self.source.backup.is_safety_file() {
-            return Ok(());
-        }
-        let ask = async {
-            let active = self.connection.nodes.active().await.ok()?;
-            ServerProduct::with_token(&active.server, token).await
-        };
-        let target = ask.await.ok_or_else(|| {
-            let message = "Vault does not report its version, so it may be too old for the snapshot; the \
-                           snapshot was not uploaded";
-            let remedy = "remove redact_version from Vault's listener, restart Vault, and run the restore again";
-            refusal(Code::Unavailable, message, remedy)
-        })?;
-        let live = self.live().filter(|_| !self.replaces_other_vault()).map(|now| &now.outline);
-        let checked = compatibility::require_version(&self.backup.outline, live, &target);
-        if checked.is_ok() || matches!(self.start, InitialVaultState::Serving(_)) {
-            return checked;
-        }
-        let message = format!(
-            "Vault runs the older version {}, and would ignore the snapshot's newer settings, including \
-             access restrictions; it was initialized with temporary keys, but the snapshot was not uploaded",
-            backup::text::escape::plain(&target.version)
-        );
-        let remedy = "upgrade every node, and run the same command again";
-        Err(refusal(Code::InvalidArgument, message, remedy))
-    }
-
     /// Initializes the first node and uploads the snapshot, skipping steps that an earlier run
     /// completed. The other nodes join afterward, because a node that misses the snapshot keeps the
     /// old keys and is locked out.
@@ -354,7 +307,6 @@ impl FullVaultRestore<'_> {
                  and --on-conflict overwrite";
                 return Err(refusal(Code::Conflict, message, remedy));
             }
-            self.require_redacted_version(&token).await?;
             // With auto-unseal and `retry_join`, the others join the temporary Vault unasked.
             if !self.backup.outline.seal.is_shamir() && self.nodes.len() > 1 {
                 tokio::time::sleep(RETRY_JOIN_DELAY).await;

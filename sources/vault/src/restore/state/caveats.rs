@@ -63,7 +63,7 @@ impl FullVaultRestore<'_> {
     }
 
     /// Returns whether the restored state accepts a token, if that is known.
-    fn will_accept(&self, token: &str) -> Option<bool> {
+    pub(super) fn will_accept(&self, token: &str) -> Option<bool> {
         let now = self.source.backup.env().clock.now().as_millis() / 1000;
         Some(self.backup.opened.as_ref()?.catalog.tokens.accepts(token, now))
     }
@@ -126,7 +126,18 @@ impl FullVaultRestore<'_> {
         let ignored = self.ignored_settings().into_iter().map(|it| format!("{} ({})", it.0, it.1));
         let risk = "OpenBao ignores these settings, so it may grant more access than Vault, or rotate a \
                     scheduled password every few seconds. Replace them before you migrate";
-        [
+        let audit =
+            self.backup.audit_files().filter(|_| self.replaces_other_vault()).map(|files| {
+                format!("Vault will not start unless its nodes can write audit logs to {files}")
+            });
+        // The OpenBao that wrote the backup has its plugins.
+        let is_from_vault = !self.backup.outline.is_from_openbao();
+        let is_other = self.is_openbao() && (is_from_vault || self.replaces_other_vault());
+        let catalog = self.backup.opened.as_ref().map(|opened| &opened.catalog);
+        let other = self.versions.product.iter().filter(|_| is_other);
+        let other = other.flat_map(|it| compatibility::warnings(is_from_vault, catalog, it));
+        let own = [
+            audit,
             list(ignored).map(|all| format!("{risk}: {all}")),
             revived,
             access,
@@ -137,11 +148,8 @@ impl FullVaultRestore<'_> {
             self.transit_warning(),
             self.password_warning(),
             self.namespace_keys_warning(),
-        ]
-        .into_iter()
-        .flatten()
-        .chain(self.other_nodes_warnings())
-        .collect()
+        ];
+        other.chain(own.into_iter().flatten()).chain(self.other_nodes_warnings()).collect()
     }
 
     /// Returns the warnings for a running Vault that shares no Raft member with the backup.

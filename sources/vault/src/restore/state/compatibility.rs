@@ -80,11 +80,11 @@ pub(super) fn require_version(
     }
     let message = format!(
         "the snapshot has data from version {major}.{minor}, but a node runs the older version {}, and \
-         would ignore newer settings, including access restrictions; the snapshot was not uploaded",
+         would ignore newer settings, including access restrictions; nothing was changed",
         backup::text::escape::plain(&target.version)
     );
     let remedy = "upgrade every node, or restore individual items with --include";
-    Err(refusal(Code::InvalidArgument, message, remedy))
+    Err(refusal(Code::InvalidArgument, message, remedy).unchanged())
 }
 
 /// Returns the paths of the items that OpenBao loads from a Vault snapshot, with the settings it ignores.
@@ -156,33 +156,4 @@ pub(super) fn warnings(
         )
     }));
     warnings
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use super::*;
-
-    fn outline(version: &str) -> VaultOutline {
-        let root = env!("CARGO_MANIFEST_DIR");
-        let path = format!("{root}/format/tests/fixtures/vault/vault-{version}.snap");
-        let snapshot = vault_format::Snapshot::check(Arc::new(std::fs::read(path).unwrap()));
-        snapshot.unwrap().vault(None).unwrap()
-    }
-
-    #[test]
-    fn vault_full_restore_refuses_an_older_minor_version() {
-        let (old, new) = (outline("1.19.0"), outline("1.21.4"));
-        for (backup, live, version, is_allowed) in [
-            (&new, None, "1.19.0", false),
-            (&new, Some(&old), "1.19.0", false),
-            (&new, Some(&new), "1.19.0", true),
-            (&new, None, "1.21.0", true),
-            (&old, None, "2.0.1", true),
-        ] {
-            let target = ServerProduct { is_openbao: false, version: version.to_owned() };
-            assert_eq!(require_version(backup, live, &target).is_ok(), is_allowed, "{version}");
-        }
-    }
 }

@@ -9,7 +9,7 @@
 mod apply;
 mod caveats;
 mod compatibility;
-
+mod decision;
 mod plan;
 mod preview;
 mod raft_key;
@@ -35,6 +35,7 @@ use crate::api::product::ServerProduct;
 use crate::cluster::VaultKubernetesAccess;
 use crate::key_file::KeyFile;
 use crate::{issues, records};
+use decision::ServerVersions;
 pub(super) use plan::plan;
 use service::{RunningStandbys, ServiceReport};
 
@@ -76,12 +77,13 @@ pub(super) struct FullVaultRestore<'p> {
     needs_restart: Vec<String>,
     /// Whether Vault's data and the unsealer's keys are known to be as they were before the restore.
     is_untouched: bool,
-    /// The target's product, if it reports one.
-    product: Option<ServerProduct>,
+    /// The value of `--vault-version`.
+    stated: Option<ServerProduct>,
+    versions: ServerVersions,
     /// For a Vault that is equal to the backup: the plan lines and the result of the service check.
     service: Option<(Vec<ServerPlanEntry>, ServiceReport)>,
     standbys: RunningStandbys,
-    /// The OpenBao nodes that were found before the upload.
+    /// The unsealed members that the survey found, if the unseal keys change or they run OpenBao.
     discovered: Vec<VaultNode>,
 }
 
@@ -92,7 +94,7 @@ impl FullVaultRestore<'_> {
     }
 
     fn is_openbao(&self) -> bool {
-        self.product.as_ref().is_some_and(|product| product.is_openbao)
+        self.versions.product.as_ref().is_some_and(|product| product.is_openbao)
     }
 
     /// Returns the cluster in which pods may be deleted: that of a KubeVault server which receives
@@ -251,11 +253,11 @@ impl TargetRestore for FullVaultRestore<'_> {
                 && (serving.changes_keys || self.replaces_other_vault())
             {
                 self.wait_for_voters(&serving.token, progress).await;
+                // Every member seals itself when the keys change, and the quorum needs them.
+                if serving.changes_keys && self.discovered.len() > self.nodes.len() {
+                    self.nodes.clone_from(&self.discovered);
+                }
             }
-            if let InitialVaultState::Serving(serving) = &self.start {
-                self.require_redacted_version(&serving.token).await?;
-            }
-            self.include_all_members().await;
             self.is_untouched = false;
             if let (Some(cluster), Some(secret)) = (&self.connection.cluster, &self.secret)
                 && secret.action.writes()

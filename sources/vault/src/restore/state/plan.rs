@@ -1,7 +1,6 @@
-//! Plans a full Vault restore: inspects the nodes, chooses the actions, and checks preconditions
-//! before anything changes.
+//! Plans a full Vault restore: surveys the nodes, and turns the decision into plan lines.
 
-use backup::restore::{ConflictPolicy, RestoreAction, RestoreError};
+use backup::restore::{RestoreAction, RestoreError};
 use backup::text::escape;
 use futures::future::join_all;
 use proto::input_file::InputLimit;
@@ -9,14 +8,15 @@ use proto_types::{Code, Sha256};
 use source_http::{BackedUpSource, ServerError, ServerPlanEntry, refusal, unusable_snapshot};
 
 use super::apply::{accepts_root_token, has_user_data};
-use super::service::RunningStandbys;
-use super::{EQUAL, FullVaultRestore, InitialVaultState, caveats, compatibility};
+use super::decision::{self, LiveFacts, RestoreFacts, ServerVersions, TargetFacts, UnsealerKeys};
+use super::service::{ClusterNodes, RunningStandbys};
+use super::{FullVaultRestore, InitialVaultState, caveats};
 use crate::api::VaultNode;
 use crate::api::product::ServerProduct;
 use crate::key_file::KeyFile;
 use crate::restore::connection::VaultConnection;
-use crate::restore::preflight::{self, InspectedSnapshot, ServingVault};
-use crate::restore::{VaultTarget, comparison, seal_version};
+use crate::restore::preflight::{self, InspectedSnapshot};
+use crate::restore::{VaultTarget, comparison};
 
 pub(in super::super) async fn plan<'p>(
     vault: &'p VaultTarget,
@@ -32,6 +32,13 @@ pub(in super::super) async fn plan<'p>(
             remedy,
         ));
     }
+    let stated = vault.server_version.as_deref().map(|text| {
+        let remedy = "pass a version such as 1.21 or openbao-2.4 to --vault-version";
+        let invalid =
+            || refusal(Code::InvalidArgument, format!("invalid version {text:?}"), remedy);
+        ServerProduct::stated(text).ok_or_else(invalid)
+    });
+    let stated = stated.transpose()?;
     let mut connection = VaultConnection::of(vault, &source, true).await?;
     let nodes = reachable_nodes(vault, &connection).await?;
     let snapshot = source.snapshot().await?;
@@ -46,10 +53,6 @@ pub(in super::super) async fn plan<'p>(
         .map_err(|error| refusal(error.code(), &error, error.remedy()))?;
     caveats::require_startable(&backup)?;
     preflight::require_seal(&nodes, &backup.outline)?;
-    let products = join_all(nodes.iter().map(|node| ServerProduct::of(&node.server))).await;
-    let mut products = Vec::from_iter(products.into_iter().flatten());
-    products.iter().try_for_each(|it| compatibility::require_readable(&backup.outline, it))?;
-    let product = products.first().cloned();
     let shares = backup.opened.as_ref().map_or(&[][..], |opened| &opened.shares);
     let mut keys = KeyFile::new(
         &backup.outline.seal,
@@ -109,44 +112,14 @@ pub(in super::super) async fn plan<'p>(
         needs_restart: Vec::new(),
         warnings: Vec::new(),
         is_untouched: true,
-        product,
+        stated,
+        versions: ServerVersions::default(),
         service: None,
         standbys: RunningStandbys::None,
         discovered: Vec::new(),
     };
-    let mut older = None;
-    // A safety file has data that the server was already running with.
-    if !state.source.backup.is_safety_file() {
-        if let (InitialVaultState::Serving(serving), Some(own)) = (&state.start, &state.product)
-            && let Ok(active) = state.connection.nodes.active().await
-        {
-            if own.version.is_empty() {
-                products.extend(ServerProduct::with_token(&active.server, &serving.token).await);
-            }
-            let members = own.of_members(&active.server, &serving.token).await;
-            products.extend(members.into_iter().flatten().map(|(_, product)| product));
-        }
-        let live = state.live().filter(|_| !state.replaces_other_vault()).map(|now| &now.outline);
-        // A version that is still redacted is checked before the upload.
-        products.retain(|it| !it.version.is_empty());
-        // Any node can become the active one.
-        for target in &products {
-            compatibility::require_version(&state.backup.outline, live, target)
-                .map_err(RestoreError::unchanged)?;
-        }
-        let is_older = |it: &ServerProduct| {
-            compatibility::require_version(&state.backup.outline, None, it).is_err()
-        };
-        older = products.into_iter().find(is_older);
-    }
+    state.survey().await;
     state.decide()?;
-    state.warnings.extend(older.map(|it| {
-        format!(
-            "a node runs the older version {}, and ignores the snapshot's newer settings while it is active, \
-             including access restrictions",
-            escape::plain(&it.version)
-        )
-    }));
     let is_equal = state.line.action == RestoreAction::Unchanged;
     // Only OpenBao's standbys can differ from the active node.
     if let InitialVaultState::Serving(serving) = &state.start
@@ -192,159 +165,108 @@ async fn reachable_nodes(
 }
 
 impl FullVaultRestore<'_> {
-    /// Builds the plan lines, and refuses a restore that would leave Vault impossible to unseal.
-    pub(super) fn decide(&mut self) -> Result<(), RestoreError> {
-        let (outline, policy) = (&self.backup.outline, self.source.request.on_conflict);
-        let serving = if let InitialVaultState::Serving(serving) = &self.start {
-            Some(&**serving)
-        } else {
-            None
-        };
-        let changes_keys = serving.map_or(outline.seal.is_shamir(), |serving| serving.changes_keys);
-        if changes_keys && let Err(error) = outline.matching_shares(&self.connection.keys) {
-            let message = format!("no available keys can unseal the backup's snapshot: {error}");
-            return Err(refusal(
-                error.code(),
-                message,
-                "pass the unseal keys from the time of the snapshot with --vault-keys, or choose a \
-                 complete backup",
-            ));
+    /// Finds the version of every node, and the members of a serving Vault whose addresses were not
+    /// given.
+    pub(super) async fn survey(&mut self) {
+        let reported = self.nodes.iter().map(|node| ServerProduct::of(&node.server));
+        let mut known = Vec::from_iter(join_all(reported).await.into_iter().flatten());
+        let product = known.first().or(self.stated.as_ref()).cloned();
+        known.retain(|it| !it.version.is_empty());
+        let (mut count, endpoints) = (known.len(), &self.connection.nodes);
+        if let (InitialVaultState::Serving(serving), Some(own)) = (&self.start, &product) {
+            let (token, members) = (&serving.token, serving.now.members());
+            if let Ok(active) = endpoints.active().await {
+                let listed = match own.of_members(&active.server, token).await {
+                    Some(all) if !all.is_empty() => all.into_iter().map(|it| it.1).collect(),
+                    _ => Vec::from_iter(ServerProduct::with_token(&active.server, token).await),
+                };
+                count = count.max(listed.len());
+                known.extend(listed);
+            }
+            if serving.changes_keys || own.is_openbao {
+                let all = ClusterNodes::discover(endpoints, &self.nodes, members, token).await;
+                self.discovered = all.reachable;
+            }
         }
-        let place = self.connection.cluster.as_ref().and_then(|cluster| cluster.keys_location());
+        let is_complete = count >= self.nodes.len() || self.stated.is_some();
+        if let (Some(stated), Some(own)) = (&self.stated, &product) {
+            known.push(ServerProduct { is_openbao: own.is_openbao, ..stated.clone() });
+        }
+        self.versions = ServerVersions { product, known, is_complete };
+    }
+
+    /// Fails if `--keys-to` names a file with other contents, or there are no keys for it.
+    fn check_keys_file(&self, has_unseal_keys: bool) -> Result<(), RestoreError> {
+        let Some(path) = &self.vault.keys_to else { return Ok(()) };
+        if path.exists() && InputLimit::SECRETS.read(path).ok() != Some(self.keys.bytes()) {
+            let message = format!("--keys-to: {} already exists", escape::path(path));
+            let remedy = "pass a path that does not exist, or omit --keys-to";
+            return Err(refusal(Code::AlreadyExists, message, remedy).with_flags_in("--keys-to"));
+        }
+        if !has_unseal_keys
+            && self.keys.recovery_keys_hex.is_empty()
+            && self.keys.root_token.is_none()
+        {
+            let message = "--keys-to: the backup has no unseal keys, recovery keys or root token";
+            return Err(refusal(Code::KeyMissing, message, "omit --keys-to").with_flags());
+        }
+        Ok(())
+    }
+
+    /// Builds the plan lines and the warnings from the survey.
+    pub(super) fn decide(&mut self) -> Result<(), RestoreError> {
+        let (outline, keys) = (&self.backup.outline, &self.connection.keys);
         let has_unseal_keys = outline.seal.is_shamir() && self.backup.opened.is_some();
-        self.secret = place.filter(|_| has_unseal_keys).map(|place| {
-            let (action, reason) = match &self.connection.of_unsealer {
-                None => (RestoreAction::Create, "has no unseal keys"),
-                Some(keys) if outline.matching_shares(keys).is_ok() => {
-                    (RestoreAction::Unchanged, "its unseal keys match the snapshot")
-                }
-                Some(_) => (
-                    ServerPlanEntry::by_policy(policy),
-                    "its unseal keys do not match the snapshot",
-                ),
-            };
-            ServerPlanEntry {
+        let place = self.connection.cluster.as_ref().and_then(|cluster| cluster.keys_location());
+        let place = place.filter(|_| has_unseal_keys);
+        let key_error = outline.seal.is_shamir().then(|| outline.matching_shares(keys).err());
+        let decision = decision::decide(&RestoreFacts {
+            backup: outline,
+            is_safety_file: self.source.backup.is_safety_file(),
+            policy: self.source.request.on_conflict,
+            target: match &self.start {
+                InitialVaultState::Fresh => TargetFacts::Fresh,
+                InitialVaultState::Begun(_) => TargetFacts::Begun,
+                InitialVaultState::Sealed => TargetFacts::Sealed,
+                InitialVaultState::Serving(it) => TargetFacts::Serving(LiveFacts {
+                    outline: &it.now.outline,
+                    is_same: it.is_same,
+                    changes_keys: it.changes_keys,
+                    has_same_data: comparison::is_same_data(&self.backup, &it.now),
+                    read_timeout: it.read_timeout,
+                }),
+            },
+            versions: &self.versions,
+            key_error: key_error.flatten().map(|error| (error.code(), error.to_string())),
+            unsealer: place.is_some().then(|| match &self.connection.of_unsealer {
+                None => UnsealerKeys::Missing,
+                Some(keys) if outline.matching_shares(keys).is_ok() => UnsealerKeys::Matching,
+                Some(_) => UnsealerKeys::Other,
+            }),
+            saves_keys_to_file: self.vault.keys_to.is_some(),
+            has_seal_key: keys.seal.is_some(),
+        })?;
+        self.check_keys_file(has_unseal_keys)?;
+        self.secret =
+            place.zip(decision.unsealer).map(|(place, (action, reason))| ServerPlanEntry {
                 is_companion: true,
                 ..ServerPlanEntry::new(&place, "keys", action, reason)
-            }
-        });
-        let is_quiet =
-            serving.is_some_and(|serving| serving.changes_keys && serving.is_same == Some(true));
-        if is_quiet && self.secret.is_none() && self.vault.keys_to.is_none() {
-            let message = format!(
-                "the backup uses different unseal keys (generation {}) than this Vault. After a \
-                 restore, Vault would keep running, but would require those keys at its next \
-                 restart; nothing was changed",
-                outline.short_generation()
-            );
-            let remedy = "choose where to save the backup's unseal keys: in a new file with --keys-to, or in \
-             the unsealer's Secret with --app-binding";
-            return Err(refusal(Code::KeyMissing, message, remedy).unchanged());
-        }
-        if let Some(path) = &self.vault.keys_to {
-            let is_other =
-                path.exists() && InputLimit::SECRETS.read(path).ok() != Some(self.keys.bytes());
-            if is_other {
-                return Err(refusal(
-                    Code::AlreadyExists,
-                    format!("--keys-to: {} already exists", escape::path(path)),
-                    "pass a path that does not exist, or omit --keys-to",
-                )
-                .with_flags_in("--keys-to"));
-            }
-            let has_recovery_keys = !self.keys.recovery_keys_hex.is_empty();
-            if !has_unseal_keys && !has_recovery_keys && self.keys.root_token.is_none() {
-                return Err(refusal(
-                    Code::KeyMissing,
-                    "--keys-to: the backup has no unseal keys, recovery keys or root token",
-                    "omit --keys-to",
-                )
-                .with_flags());
-            }
-        }
-        // An explicit overwrite always uploads the snapshot, because it also resets tokens.
-        let is_equal = |serving: &ServingVault| {
-            policy != ConflictPolicy::Overwrite
-                && !serving.changes_keys
-                && self.secret.as_ref().is_none_or(|of| of.action == RestoreAction::Unchanged)
-                && comparison::is_same_data(&self.backup, &serving.now)
-        };
-        let (action, reason) = match (&self.start, serving) {
-            (InitialVaultState::Fresh, _) => (RestoreAction::Create, "no node is initialized"),
-            (InitialVaultState::Begun(_), _) => {
-                (RestoreAction::Create, "initialized by an earlier restore that did not finish")
-            }
-            (_, None) => (
-                ServerPlanEntry::by_policy(policy),
-                "Vault is sealed, and will be unsealed first to save its current data",
-            ),
-            (_, Some(ServingVault { is_same: Some(false), .. })) => {
-                (ServerPlanEntry::by_policy(policy), "a different Vault with existing data")
-            }
-            (_, Some(ServingVault { is_same: None, .. })) => {
-                (ServerPlanEntry::by_policy(policy), "an unidentified Vault with existing data")
-            }
-            (_, Some(serving)) if is_equal(serving) => (RestoreAction::Unchanged, EQUAL),
-            (_, Some(_)) => (ServerPlanEntry::by_policy(policy), "Vault has existing data"),
-        };
-        let is_held_back =
-            self.secret.as_ref().is_some_and(|secret| secret.action == RestoreAction::Skip);
-        self.line = ServerPlanEntry::new(
-            "vault.snap",
-            "snapshot",
-            if is_held_back { RestoreAction::Skip } else { action },
-            reason,
-        );
-        if self.line.action == RestoreAction::Skip {
-            self.secret = None;
-        }
-        if self.line.action == RestoreAction::Unchanged {
+            });
+        let (action, reason) = decision.snapshot;
+        self.line = ServerPlanEntry::new("vault.snap", "snapshot", action, reason);
+        self.warnings = decision.warnings;
+        if action == RestoreAction::Unchanged {
             return Ok(());
         }
         self.line.bytes = outline.snapshot().archive.meta.size;
-        let (differing, changes) = (self.change_summary(), self.other_changes());
-        let keys = changes_keys
-            .then(|| format!("unseal keys of generation {}", outline.short_generation()));
-        let doubt = preflight::check_size(
-            self.line.bytes,
-            serving.and_then(|serving| serving.read_timeout),
-        )?;
-        let is_same = serving.is_some_and(|serving| serving.is_same == Some(true));
-        let seal = (!outline.seal.is_shamir() && !is_same)
-            .then(|| format!("Vault will reject the snapshot unless it uses {}", outline.seal));
-        let audit = self.backup.audit_files().filter(|_| !is_same).map(|files| {
-            format!("Vault will not start unless its nodes can write audit logs to {files}")
-        });
-        // A seal key that the user passed has already decrypted the root key.
-        let version = match self.connection.keys.seal {
-            Some(_) => None,
-            None => {
-                let live = serving.map(|serving| &serving.now.outline);
-                seal_version::check(outline, live, self.line.action.writes())?
-            }
-        };
-        let is_uploaded = self.line.action != RestoreAction::Skip;
-        let caveats = if is_uploaded { self.caveats() } else { Vec::new() };
-        let is_from_vault = !outline.is_from_openbao();
-        // The OpenBao that wrote the backup has its plugins.
-        let other = self
-            .product
-            .as_ref()
-            .filter(|it| it.is_openbao && is_uploaded && (is_from_vault || !is_same));
-        let catalog = self.backup.opened.as_ref().map(|opened| &opened.catalog);
-        let other =
-            other.into_iter().flat_map(|it| compatibility::warnings(is_from_vault, catalog, it));
-        let unknown = self.product.is_none().then(|| {
-            "sys/health does not show whether the server is Vault or OpenBao, so their compatibility \
-             and OpenBao's standbys are not checked"
-                .to_owned()
-        });
-        self.warnings =
-            other.chain(unknown).chain(seal).chain(version).chain(audit).chain(caveats).collect();
-        let revived = self.revived().filter(|_| is_uploaded).unwrap_or_default();
-        let first = [differing, keys, doubt].into_iter().flatten();
-        self.line.changes =
-            first.chain(revived.iter().map(caveats::describe)).chain(changes).collect();
+        let mut changes = Vec::from_iter(self.change_summary().into_iter().chain(decision.remarks));
+        if action != RestoreAction::Skip {
+            let caveats = self.caveats();
+            self.warnings.extend(caveats);
+            changes.extend(self.revived().iter().flatten().map(caveats::describe));
+        }
+        changes.extend(self.other_changes());
+        self.line.changes = changes;
         Ok(())
     }
 }

@@ -10,6 +10,7 @@ use super::caveats::REGAIN_ACCESS;
 use super::service::{ClusterNodes, RunningStandbys, ServiceCheck, ServiceReport};
 use super::{EQUAL, FullVaultRestore, list};
 use crate::api::FORCE;
+use crate::api::product::ServerProduct;
 use crate::restore::comparison;
 use crate::restore::preflight::{self, InspectedSnapshot};
 
@@ -134,6 +135,28 @@ impl FullVaultRestore<'_> {
                  fail. Delete one Vault pod, so that the unsealer configures it again"
                     .to_owned(),
             );
+        } else if self.replaces_other_vault() {
+            let mounts = self.backup.opened.iter().flat_map(|it| &it.catalog.mounts);
+            let methods = mounts.filter(|it| {
+                it.engine == "kubernetes" && it.path.starts_with(&format!("{}auth/", it.namespace))
+            });
+            report.notes.extend(list(methods.map(|it| &it.path)).map(|all| {
+                format!(
+                    "these auth methods may store the old cluster's address, CA and reviewer token: \
+                     {all}. In a new Kubernetes cluster, write their `config` again, or pods cannot log in"
+                )
+            }));
+        }
+        if let Some(cluster) = &self.connection.cluster
+            && let Some((secret, _)) = &cluster.binding.token
+            && cluster.token().await.is_ok_and(|token| self.will_accept(&token) == Some(false))
+        {
+            report.notes.push(format!(
+                "the restored Vault does not accept the token in the Secret {}/{}. Backups that use \
+                 it fail until you store a new token there",
+                cluster.name.namespace,
+                escape::plain(secret)
+            ));
         }
         report.bytes_written = self.sent_to.map_or(0, |_| self.line.bytes);
         report.details.insert(
@@ -182,17 +205,17 @@ impl FullVaultRestore<'_> {
                 node.seal_status.sealed = node.refresh().await.map_or(true, |status| status.sealed);
             }
         }
+        let may_differ = now.members() > 1 || self.stated.is_some();
+        let product = self.versions.product.as_ref();
+        let product = product.filter(|_| may_differ && !self.source.backup.is_safety_file());
         let check = ServiceCheck {
             nodes: ClusterNodes::discover(endpoints, &known, now.members(), token).await,
             token,
             is_openbao: self.is_openbao(),
             catalog: now.opened.as_ref().map(|opened| &opened.catalog),
             standbys: self.standbys,
-            needed_version: self
-                .product
-                .as_ref()
-                .filter(|_| now.members() > 1 && !self.source.backup.is_safety_file())
-                .map(|product| (&self.backup.outline, product)),
+            needed_version: product.map(|product| (&self.backup.outline, product)),
+            stated_release: self.stated.as_ref().map(ServerProduct::release),
         };
         check.run().await
     }

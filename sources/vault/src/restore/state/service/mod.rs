@@ -54,6 +54,8 @@ pub(super) struct ServiceCheck<'a> {
     pub(super) standbys: RunningStandbys,
     /// The snapshot for which every node must be new enough, and the server's product.
     pub(super) needed_version: Option<(&'a VaultOutline, &'a ServerProduct)>,
+    /// The version that the user stated for the oldest node.
+    pub(super) stated_release: Option<(u32, u32)>,
 }
 
 /// Returns whether the server or a restore has added a mount, rather than a user.
@@ -316,8 +318,8 @@ impl ServiceCheck<'_> {
         }
     }
 
-    /// Reports the nodes that are older than the restored data and than another node. It is no problem if all
-    /// nodes were downgraded.
+    /// Reports the nodes that are older than the restored data and than another node or the stated
+    /// version. It is no problem if all nodes were downgraded.
     async fn check_versions(&self, report: &mut ServiceReport) {
         let Some((backup, product)) = self.needed_version else { return };
         let (began, is_redacted) = (Instant::now(), product.version.is_empty());
@@ -343,7 +345,7 @@ impl ServiceCheck<'_> {
                 members.extend(own.map(|own| (node.server.address().to_owned(), own)));
             }
         }
-        let newest = members.iter().map(|it| it.1.release()).max();
+        let newest = members.iter().map(|it| it.1.release()).max().max(self.stated_release);
         for (address, member) in &members {
             if Some(member.release()) < newest && require_version(backup, None, member).is_err() {
                 let cause = format!(
