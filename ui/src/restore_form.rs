@@ -196,7 +196,7 @@ fn target_arguments(form: &Params, local: &LocalSettings<'_>) -> Result<Vec<Stri
         return Err(Error::usage("choose a target"));
     }
     let mut args = vec![format!("--{target}")];
-    if let Some(path) = local.kubeconfig.filter(|_| target != "to-consul") {
+    if let Some(path) = local.kubeconfig {
         args.extend(flag("kubeconfig", &path.to_string_lossy()));
     }
     let context = form.text("context").map(|name| {

@@ -2,13 +2,14 @@
 //! proxy, so tokens reach only the intended server. Bodies are never logged.
 
 use std::io::{Read, Write};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use backup::text::escape::plain;
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
+use proto::env::Net;
 use proto_types::Code;
 use reqwest::multipart::{Form, Part};
 use reqwest::{Body, Client, Identity, RequestBuilder, Response, Url};
@@ -20,6 +21,7 @@ use vault_format::{Product, Snapshot, SnapshotBytes};
 use zeroize::Zeroizing;
 
 use super::active_node::{ActiveNodeRetry, TimeoutBudget};
+use super::tunnel::Tunnel;
 use super::{Spool, blocking, tls_pinning, tls_trust};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -58,6 +60,12 @@ pub struct ServerEndpoint {
     /// Client certificate and private key in PEM.
     #[serde(skip)]
     pub identity: Option<Zeroizing<String>>,
+    /// The network that opens the connections, except those to a loopback address.
+    #[serde(skip)]
+    pub net: Option<Arc<dyn Net>>,
+    /// The cluster in which a restore has forwarded the port: its UID, or else its kubeconfig name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub forwarded_to: Option<String>,
 }
 
 impl ServerEndpoint {
@@ -200,6 +208,7 @@ pub struct ServerClient {
     product: Option<Product>,
     /// Set if requests must be handled by Vault's active node.
     active_node: Option<Arc<ActiveNodeRetry>>,
+    tunnel: Option<Arc<Tunnel>>,
 }
 
 impl ServerClient {
@@ -235,19 +244,34 @@ impl ServerClient {
             client = client
                 .identity(identity.map_err(|_| unusable("the client certificate or its key"))?);
         }
+        let host = base.host_str().unwrap_or_default();
+        let is_local =
+            host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|it| it.is_loopback());
+        let address = format!("{host}:{}", base.port_or_known_default().unwrap_or(443));
+        let net = endpoint.net.clone().filter(|_| !is_local);
+        let tunnel = net.map(|net| Tunnel::open(net, address.clone()).map(Arc::new)).transpose();
+        let tunnel = tunnel.map_err(|error| {
+            ServerError::Config(format!(
+                "cannot create a socket for port forwarding in TMPDIR: {error}"
+            ))
+        })?;
+        if let Some(tunnel) = &tunnel {
+            client = client.unix_socket(tunnel.socket());
+        }
         if let Some(name) = endpoint.server_name.as_ref().filter(|_| base.scheme() == "https") {
-            let (host, port) = (base.host_str().unwrap_or_default(), base.port_or_known_default());
-            let found = tokio::net::lookup_host(format!("{host}:{}", port.unwrap_or(443))).await;
-            let found: Vec<SocketAddr> =
-                found.map_err(|error| unreachable_error(endpoint, &error))?.collect();
-            client = client.resolve_to_addrs(name, &found);
+            if tunnel.is_none() {
+                let found = tokio::net::lookup_host(address).await;
+                let found: Vec<SocketAddr> =
+                    found.map_err(|error| unreachable_error(endpoint, &error))?.collect();
+                client = client.resolve_to_addrs(name, &found);
+            }
             if base.set_host(Some(name)).is_err() || base.domain().is_none() {
                 return Err(ServerError::Config(format!("{name:?} is not a valid hostname")));
             }
         }
         let client = client.build().map_err(|error| ServerError::Config(cause(&error)))?;
         let (endpoint, product) = (endpoint.clone(), product.into());
-        Ok(Self { client, base, endpoint, product, active_node: None })
+        Ok(Self { client, base, endpoint, product, active_node: None, tunnel })
     }
 
     /// Returns a client that repeats requests that a load balancer routes to a node other than the
@@ -322,14 +346,20 @@ impl ServerClient {
         let status = response.status();
         let location = response.headers().get(http::header::LOCATION);
         let location = location.and_then(|value| value.to_str().ok()?.parse().ok());
-        let body =
-            response.bytes().await.map_err(|error| unreachable_error(&self.endpoint, &error))?;
+        let body = response.bytes().await.map_err(|error| self.connection_error(&error))?;
         Ok(ServerResponse {
             address: self.address().to_owned(),
             status,
             location,
             body: Zeroizing::new(body.into()),
         })
+    }
+
+    fn connection_error(&self, error: &reqwest::Error) -> ServerError {
+        match self.tunnel.as_ref().and_then(|tunnel| tunnel.failure()) {
+            Some(cause) => unreachable_error(&self.endpoint, &std::io::Error::other(cause)),
+            None => unreachable_error(&self.endpoint, error),
+        }
     }
 
     fn stalled(&self, what: &str, after: Duration) -> ServerError {
@@ -462,7 +492,7 @@ impl ServerRequest<'_> {
     pub async fn send(self) -> Result<ServerResponse, ServerError> {
         let (server, wait_limit) = (self.server, self.wait_limit);
         let response = self.dispatch(Some(wait_limit)).await;
-        server.answer(response.map_err(|error| unreachable_error(&server.endpoint, &error))?).await
+        server.answer(response.map_err(|error| server.connection_error(&error))?).await
     }
 
     /// Downloads a snapshot at full speed into a spool in `directory`.
@@ -481,7 +511,7 @@ impl ServerRequest<'_> {
         let first = stall * FIRST_BYTE_STALLS;
         let response = timeout(first, self.dispatch(None)).await;
         let response = response.map_err(|_| server.stalled("no response", first))?;
-        let mut response = response.map_err(|error| unreachable_error(&server.endpoint, &error))?;
+        let mut response = response.map_err(|error| server.connection_error(&error))?;
         if response.status() != StatusCode::OK {
             let answer = timeout(stall, server.answer(response)).await;
             let answer = answer.map_err(|_| server.stalled("no response", stall))??.ok()?;
@@ -499,9 +529,7 @@ impl ServerRequest<'_> {
             loop {
                 let chunk = timeout(stall, response.chunk()).await;
                 let chunk = chunk.map_err(|_| server.stalled("the download stalled", stall))?;
-                let Some(chunk) =
-                    chunk.map_err(|error| unreachable_error(&server.endpoint, &error))?
-                else {
+                let Some(chunk) = chunk.map_err(|error| server.connection_error(&error))? else {
                     return Ok(());
                 };
                 match timeout(stall, sender.send(chunk)).await {

@@ -15,6 +15,7 @@ mod spool;
 mod tls;
 mod tls_pinning;
 mod tls_trust;
+mod tunnel;
 
 pub use active_node::TimeoutBudget;
 pub use backup::{BackedUpSource, fit, write_safety_file};

@@ -1,9 +1,11 @@
 //! Client for the REST API of a NeuVector controller.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use http::{Method, StatusCode};
 use neuvector_format::{ApiKey, Export};
+use proto::env::Net;
 use serde_json::{Value, json};
 use source_http::{
     ServerClient, ServerEndpoint, ServerError, ServerRequest, ServerResponse, SnapshotAttemptError,
@@ -238,12 +240,13 @@ impl Controller {
 /// Returns whether both webhook servers respond on the host of `address`. They stay down if their
 /// certificates were encrypted with a different store Secret, and the API does not report this. No
 /// data is sent, so certificates are not verified.
-pub(super) async fn has_webhooks(address: &str) -> bool {
+pub(super) async fn has_webhooks(address: &str, net: Option<&Arc<dyn Net>>) -> bool {
     let answers = async |port| {
         let mut url = ServerEndpoint::default().at(address).url().ok()?;
         url.set_port(Some(port)).ok()?;
         let endpoint =
-            ServerEndpoint { is_unverified: true, ..ServerEndpoint::default() }.at(url.as_str());
+            ServerEndpoint { is_unverified: true, net: net.cloned(), ..ServerEndpoint::default() }
+                .at(url.as_str());
         let server = ServerClient::new(&endpoint, None).await.ok()?;
         server.request_at(Method::GET, "/").short_timeout().send().await.ok()
     };

@@ -1,10 +1,13 @@
 //! Access to NeuVector's controller pods and Secrets through the Kubernetes API. Object names
 //! follow the vendor's Helm chart.
 
+use std::sync::Arc;
+
 use jiff::Timestamp;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use neuvector_format::{NeuVectorVersion, SECRET_NAME, StoreSecret};
+use proto::env::Net;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use source_http::{ServerEndpoint, ServerError, SnapshotAttemptError};
@@ -96,6 +99,8 @@ pub(super) struct NeuVectorCluster {
     pub(super) api: KubeApi,
     pub(super) connection: KubeConnection,
     pub(super) route: ControllerAccess,
+    /// Forwards the controllers' ports if they are unreachable, for a restore from outside the cluster.
+    pub(super) net: Option<Arc<dyn Net>>,
 }
 
 impl NeuVectorCluster {
@@ -103,7 +108,7 @@ impl NeuVectorCluster {
         connection: KubeConnection,
         route: ControllerAccess,
     ) -> Result<Self, ApiFailure> {
-        Ok(Self { api: KubeApi::connect_agent(&connection).await?, connection, route })
+        Ok(Self { api: KubeApi::connect_agent(&connection).await?, connection, route, net: None })
     }
 
     pub(super) async fn pods(&self) -> Result<Vec<ControllerPod>, ApiFailure> {
@@ -142,7 +147,8 @@ impl NeuVectorCluster {
         }
         let ControllerAccess { addresses, ca, server_name, .. } = self.route.clone();
         let pin = if ca.is_none() { Some(self.certificates(pods).await?.concat()) } else { None };
-        let endpoint = ServerEndpoint { ca, server_name, pin, ..ServerEndpoint::default() };
+        let net = self.net.clone();
+        let endpoint = ServerEndpoint { ca, server_name, pin, net, ..ServerEndpoint::default() };
         let mut controllers = Vec::new();
         for address in if addresses.is_empty() { ready } else { addresses } {
             controllers.push(Controller::new(&endpoint.at(&address)).await?);

@@ -13,6 +13,7 @@ mod cluster;
 mod config;
 pub mod consul;
 pub mod finding_kinds;
+mod forwarding;
 mod issues;
 mod key_file;
 mod name_list;
@@ -29,6 +30,7 @@ pub use app_bindings::{AppBinding, app_bindings};
 pub use binding::BindingName;
 pub(crate) use binding::obstacle;
 pub use config::{KIND, VaultConfig};
+pub use forwarding::PortForwarding;
 pub use key_file::{KeyFileError, read_keys};
 pub use rbac::rbac_objects;
 pub use records::{

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use bytes::Bytes;
+use proto::env::{BoxFuture, Connection, Listener, Net};
 use serde_json::{Value, json};
 use source_http::{ServerClient, ServerEndpoint, ServerError, SnapshotRetryPolicy};
 use tests::host::ports::Port;
@@ -250,7 +251,21 @@ async fn vault_backups_continue_when_balancers_pick_unready_nodes() {
     assert!(!agent.log().text().contains("leadership"), "{}", agent.log().tail());
 }
 
-/// Sends one request to a TLS server with this certificate and key, trusting `ca`.
+/// Leads every connection to one local server, as a port forward does.
+struct ForwardingNet(String);
+
+impl Net for ForwardingNet {
+    fn connect<'a>(&'a self, _: &'a str) -> BoxFuture<'a, std::io::Result<Connection>> {
+        Box::pin(async move { Connection::of_tcp(tokio::net::TcpStream::connect(&self.0).await?) })
+    }
+
+    fn listen<'a>(&'a self, _: &'a str) -> BoxFuture<'a, std::io::Result<Box<dyn Listener>>> {
+        unreachable!()
+    }
+}
+
+/// Sends one request to a TLS server with this certificate and key, trusting `ca`. A Service name is
+/// reached through a [`ForwardingNet`].
 async fn connect(certificate: &str, key: &str, ca: &str, name: &str) -> Result<(), ServerError> {
     proto::tls::install_crypto_provider();
     let chain = vec![CertificateDer::from_pem_slice(certificate.as_bytes()).expect("PEM")];
@@ -266,12 +281,16 @@ async fn connect(certificate: &str, key: &str, ca: &str, name: &str) -> Result<(
         stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await?;
         stream.shutdown().await
     }));
-    let endpoint = ServerEndpoint {
+    let mut endpoint = ServerEndpoint {
         address: format!("https://{}", port.address()),
         ca: Some(ca.to_owned()),
         server_name: Some(name.to_owned()),
         ..ServerEndpoint::default()
     };
+    if name.ends_with(".svc") {
+        (endpoint.address, endpoint.server_name) = (format!("https://{name}:8200"), None);
+        endpoint.net = Some(Arc::new(ForwardingNet(port.address())));
+    }
     // The server accepts one connection, so a retry would end with another kind of error.
     let connected = SnapshotRetryPolicy::retry_briefly(async |_| {
         Ok(ServerClient::new(&endpoint, None).await?.probe("sys/health").await.map(drop)?)
@@ -291,7 +310,8 @@ fn assert_rejected(result: &Result<(), ServerError>, reason: &str) {
 #[tests::second_tier]
 async fn vault_self_signed_ca_certificate_is_verified() {
     let self_signed = |until: i32| {
-        let mut params = rcgen::CertificateParams::new(["vault.test".to_owned()]).expect("a name");
+        let names = ["vault.test", "vault.demo.svc"].map(str::to_owned);
+        let mut params = rcgen::CertificateParams::new(names).expect("a name");
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         params.not_after = rcgen::date_time_ymd(until, 1, 1);
         let key = rcgen::KeyPair::generate().expect("a key");
@@ -302,6 +322,9 @@ async fn vault_self_signed_ca_certificate_is_verified() {
     connect(&own, &key, &[&*other, &own].concat(), "vault.test").await.expect("trusted");
     assert_rejected(&connect(&own, &key, &other, "vault.test").await, "CA file");
     assert_rejected(&connect(&own, &key, &own, "other.test").await, "not valid for other.test");
+    connect(&own, &key, &own, "vault.demo.svc").await.expect("trusted through a port forward");
+    let forwarded = connect(&own, &key, &own, "vault.other.svc").await;
+    assert_rejected(&forwarded, "not valid for vault.other.svc");
     assert_rejected(&connect(&expired, &old_key, &expired, "vault.test").await, "expired");
 }
 

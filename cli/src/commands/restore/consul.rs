@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use backup::restore::RestoreTarget;
 use clap::Args;
 use client::Result;
+use source_kubernetes::KubeConnection;
+use source_vault::PortForwarding;
 use source_vault::consul::restore::{ConsulOverrides, ConsulTarget};
 
 use super::server_env::{ServerEnvVars, variable};
@@ -47,7 +49,11 @@ pub(super) struct ConsulArgs {
 
 impl ConsulArgs {
     /// Returns the Consul target, if `--to-consul` was passed.
-    pub(super) fn target(&self) -> Result<Option<Box<dyn RestoreTarget>>> {
+    pub(super) fn target(
+        &self,
+        connection: KubeConnection,
+        forwarding: PortForwarding,
+    ) -> Result<Option<Box<dyn RestoreTarget>>> {
         if !self.to_consul {
             return Ok(None);
         }
@@ -62,6 +68,8 @@ impl ConsulArgs {
             address: self.consul_address.clone().or(variable(VARIABLES.address)?.map(with_scheme)),
             tls: VARIABLES.tls(self.consul_ca.as_deref())?,
             token: VARIABLES.token(self.consul_token_file.as_deref())?,
+            connection,
+            forwarding,
             overrides: ConsulOverrides {
                 other_cluster: self.into_other_consul,
                 running_vault: self.allow_running_vault,

@@ -7,6 +7,7 @@ use clap::parser::ValueSource;
 use client::Result;
 use client::restore::ManifestTarget;
 use source_directory::restore::DirectoryTarget;
+use source_vault::PortForwarding;
 
 use super::operands::is_object;
 use super::{RestoreArgs, neuvector};
@@ -16,9 +17,8 @@ const SERVICE_TARGET_FLAGS: [&str; 4] = ["to_kubernetes", "to_vault", "to_consul
 
 /// Flags that apply only to some targets, with those targets. Values from the environment may be
 /// meant for other commands, so they are ignored where they do not apply.
-const TARGET_SPECIFIC_FLAGS: [(&[&str], &[&str]); 3] = [
-    (&["kubeconfig", "context"], &["to_kubernetes", "to_vault", "to_neuvector"]),
-    (&["into_cluster"], &["to_kubernetes", "to_neuvector"]),
+const TARGET_SPECIFIC_FLAGS: [(&[&str], &[&str]); 2] = [
+    (&["kubeconfig", "context", "into_cluster"], &SERVICE_TARGET_FLAGS),
     (
         &[
             "prune",
@@ -40,6 +40,12 @@ const TARGET_SPECIFIC_FLAGS: [(&[&str], &[&str]); 3] = [
 /// machine's certificates and manifests to run. Consul precedes Vault, which may store its data
 /// there.
 pub(super) fn selected(arguments: &RestoreArgs) -> Result<Vec<Box<dyn RestoreTarget>>> {
+    let (cluster, connection) = (&arguments.kubernetes, arguments.kubernetes.connection());
+    let has_other_use = cluster.to_kubernetes || arguments.neuvector.to_neuvector;
+    let forwarding = PortForwarding {
+        into_cluster: cluster.into_cluster.clone(),
+        is_required: cluster.into_cluster.is_some() && !has_other_use,
+    };
     let all = [
         arguments.to.clone().map(|to| match arguments.format {
             Some(_) => Box::new(ManifestTarget::new(to, arguments.include_secrets))
@@ -47,8 +53,8 @@ pub(super) fn selected(arguments: &RestoreArgs) -> Result<Vec<Box<dyn RestoreTar
             None => Box::new(DirectoryTarget { to }),
         }),
         arguments.kubernetes.target(arguments.operands.iter().any(|it| is_object(it)))?,
-        arguments.consul.target()?,
-        arguments.vault.target(arguments.kubernetes.connection(), &arguments.include)?,
+        arguments.consul.target(connection.clone(), forwarding.clone())?,
+        arguments.vault.target(connection, forwarding, &arguments.include)?,
         arguments.neuvector.target(&arguments.kubernetes)?,
     ];
     Ok(all.into_iter().flatten().collect())

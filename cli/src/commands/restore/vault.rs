@@ -7,8 +7,8 @@ use backup::text::escape::plain;
 use clap::Args;
 use client::{Error, Result};
 use source_kubernetes::KubeConnection;
-use source_vault::BindingName;
 use source_vault::restore::VaultTarget;
+use source_vault::{BindingName, PortForwarding};
 use vault_format::vault::UnsealKeySet;
 
 use super::server_env::{ServerEnvVars, variable};
@@ -96,6 +96,7 @@ impl VaultArgs {
     pub(super) fn target(
         &self,
         connection: KubeConnection,
+        forwarding: PortForwarding,
         include: &[String],
     ) -> Result<Option<Box<dyn RestoreTarget>>> {
         if !self.to_vault {
@@ -111,6 +112,7 @@ impl VaultArgs {
             addresses,
             app_binding: self.app_binding.clone(),
             connection,
+            forwarding,
             tls: VARIABLES.tls(self.vault_ca.as_deref())?,
             token: VARIABLES.token(self.vault_token_file.as_deref())?,
             keys: UnsealKeySet { seal: self.seal.load(false)?, ..read_all(&self.vault_keys)? },

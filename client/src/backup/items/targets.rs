@@ -182,7 +182,7 @@ impl ServerAccess {
                 ..self.vault.clone()
             }),
             "consul" => {
-                let mut target = ConsulTarget { address: None, ..self.consul.clone() };
+                let mut target = ConsulTarget { address: None, connection, ..self.consul.clone() };
                 target.overrides.other_cluster = is_replaced;
                 Box::new(target)
             }

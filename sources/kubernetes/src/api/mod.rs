@@ -13,6 +13,7 @@ pub mod port_forward;
 mod protobuf;
 pub(crate) mod pruned_fields;
 pub(crate) mod secret;
+pub mod service_forward;
 pub(crate) mod storage_version;
 pub(crate) mod stored_versions;
 mod throttle;

@@ -26,9 +26,9 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(300);
 /// A port of a pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PodAddress {
-    namespace: String,
-    pod: String,
-    port: u16,
+    pub(super) namespace: String,
+    pub(super) pod: String,
+    pub(super) port: u16,
 }
 
 impl PodAddress {
@@ -158,7 +158,10 @@ fn load(connection: &KubeConnection, is_interactive: bool) -> Result<KubeApi, Ap
     })
 }
 
-async fn forward(api: &KubeApi, address: &PodAddress) -> Result<ForwardedStream, ApiFailure> {
+pub(super) async fn forward(
+    api: &KubeApi,
+    address: &PodAddress,
+) -> Result<ForwardedStream, ApiFailure> {
     let PodAddress { namespace, pod, port } = address;
     let request = RequestDescription { verb: "get", resource: "pods/portforward".to_owned() };
     let pods = ::kube::Api::<Pod>::namespaced(api.client().clone(), namespace);
@@ -201,7 +204,7 @@ fn describe(failure: &ApiFailure, address: &PodAddress, context: &str) -> io::Er
 
 /// The data of a port forward. The container runtime reports errors on a separate channel, and may
 /// leave the data channel open.
-struct ForwardedStream {
+pub(super) struct ForwardedStream {
     address: PodAddress,
     data: DuplexStream,
     error: Fuse<BoxFuture<'static, Option<String>>>,

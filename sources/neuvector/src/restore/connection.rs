@@ -2,11 +2,15 @@
 //! and authenticates.
 
 use std::cell::Cell;
+use std::sync::Arc;
 
 use backup::restore::{FailureReason, RestoreError};
 use neuvector_format::{ADVISORY, ApiKey, NeuVectorVersion, StoreSecret};
+use proto::env::Net;
 use proto_types::Code;
 use source_http::{ServerEndpoint, SnapshotAttemptError, refusal};
+use source_kubernetes::api::port_forward::is_in_pod;
+use source_kubernetes::api::service_forward::ServiceForwarder;
 use source_kubernetes::auto_restore::internal_state::RestoreAttempt;
 use source_kubernetes::restore::KubeRestoreError;
 use source_kubernetes::{ApiFailure, KubeApi};
@@ -135,7 +139,11 @@ impl<'t> NeuVectorConnection<'t> {
         {
             keys.extend(Some(key.clone()).filter(|key| !keys.contains(key)));
         }
-        let cluster = NeuVectorCluster { api, connection: target.connection.clone(), route };
+        // No controller is contacted before the cluster has been identified below.
+        let net = (target.restorer == RestoreInitiator::Person && !is_in_pod()).then(|| {
+            Arc::new(ServiceForwarder::new(api.clone(), &route.namespace, true)) as Arc<dyn Net>
+        });
+        let cluster = NeuVectorCluster { api, connection: target.connection.clone(), route, net };
         let live = cluster.store_secret().await.ok().flatten();
         let has_backed_up_secret =
             live.zip(input.backup.secret.as_ref()).is_some_and(|(live, own)| {

@@ -36,7 +36,9 @@ impl NeuVectorConnection<'_> {
     /// addresses count instead of the pods, unless only the pods' webhooks are reachable.
     async fn count_webhooks(&self, pods: &[ControllerPod]) -> (usize, usize) {
         let count = async |addresses: Vec<&String>| {
-            let answers = futures::future::join_all(addresses.iter().map(|at| has_webhooks(at)));
+            let net = self.cluster.net.as_ref();
+            let answers =
+                futures::future::join_all(addresses.iter().map(|at| has_webhooks(at, net)));
             answers.await.into_iter().filter(|is_up| *is_up).count()
         };
         let addresses = &self.cluster.route.addresses;

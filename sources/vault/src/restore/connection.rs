@@ -74,7 +74,7 @@ impl VaultConnection {
                 Err(failure) => return Err(cluster_error(&failure)),
             }
         }
-        let nodes = nodes(vault, &source.origin, cluster.as_ref(), needs_cluster).await?;
+        let nodes = nodes(vault, source, cluster.as_ref(), needs_cluster).await?;
         let file = source.file(KEYS).await?;
         let others = source.backup.external_keys().get::<OtherKeyFiles>();
         let others = others.and_then(|it| it.0.get(source.origin.generation.as_ref()?));
@@ -255,10 +255,11 @@ pub(super) fn is_same_vault(
 /// Resolves the node endpoints. `wants_each` is whether every node is needed, rather than any one.
 async fn nodes(
     vault: &VaultTarget,
-    origin: &SnapshotOrigin,
+    source: &BackedUpSource<'_>,
     cluster: Option<&VaultKubernetesAccess>,
     wants_each: bool,
 ) -> Result<VaultEndpoints, RestoreError> {
+    let origin = &source.origin;
     let is_named = |endpoint: &&ServerEndpoint| {
         let is_it = |address: &String| endpoint.at(address).url().ok() == endpoint.url().ok();
         vault.addresses.is_empty() || vault.addresses.iter().any(is_it)
@@ -291,6 +292,8 @@ async fn nodes(
     }
     let mut nodes = VaultEndpoints::new(&vault.tls.apply_to(endpoint)?, &addresses, cluster);
     nodes.verifies_leader = true;
+    let (forwarding, connection) = (&vault.forwarding, &vault.connection);
+    forwarding.apply(&mut nodes.endpoints, &origin.vault, source.backup, connection).await?;
     for endpoint in nodes.endpoints.iter_mut().filter(|_| vault.tls.ca.is_none()) {
         *endpoint = endpoint.clone().with_recorded_trust(&origin.vault).await;
     }

@@ -30,7 +30,7 @@ use vault_format::vault::UnsealKeySet;
 use zeroize::Zeroizing;
 
 use super::name_list::list;
-use super::{BindingName, KIND};
+use super::{BindingName, KIND, PortForwarding};
 
 /// Options for restoring into Vault. Unset options default to the values in the backup.
 #[derive(Clone, Default)]
@@ -39,8 +39,10 @@ pub struct VaultTarget {
     pub addresses: Vec<String>,
     /// The target's AppBinding. In a full restore, its unsealer receives the unseal keys.
     pub app_binding: Option<BindingName>,
-    /// Connection to the cluster that has the AppBinding.
+    /// Connection to the cluster that has the AppBinding or the Service.
     pub connection: KubeConnection,
+    /// The cluster in which ports may be forwarded.
+    pub forwarding: PortForwarding,
     /// TLS settings.
     pub tls: TlsFiles,
     /// Vault token. If `None`, the root token stored with the unseal keys is used.

@@ -17,12 +17,14 @@ use source_http::{
     BackedUpSource, KEYS, ServerClient, ServerEndpoint, SnapshotOrigin, TlsFiles, Token, blocking,
     refusal, unusable_snapshot,
 };
+use source_kubernetes::KubeConnection;
 use vault_format::consul::ConsulCatalog;
 use zeroize::Zeroizing;
 
 pub use self::safety_checks::ConsulOverrides;
 use super::keys::ConsulKeyFile;
 use super::{KIND, snapshot};
+use crate::PortForwarding;
 
 /// A Consul restore target. Unset options default to the values recorded in the backup.
 #[derive(Clone, Default)]
@@ -35,6 +37,10 @@ pub struct ConsulTarget {
     pub token: Option<Zeroizing<String>>,
     /// The checks to skip.
     pub overrides: ConsulOverrides,
+    /// Connection to the cluster that has Consul's Service.
+    pub connection: KubeConnection,
+    /// The cluster in which ports may be forwarded.
+    pub forwarding: PortForwarding,
 }
 
 fn is_consul_origin(origin: &SnapshotOrigin) -> bool {
@@ -72,6 +78,7 @@ impl ConsulTarget {
         let endpoints: Result<Vec<_>, _> =
             endpoints.into_iter().map(|of| self.tls.apply_to(of)).collect();
         let mut endpoints = endpoints?;
+        self.forwarding.apply(&mut endpoints, known, source.backup, &self.connection).await?;
         if let ([named], Some(_), None) = (&mut endpoints[..], &self.address, &self.tls.ca) {
             *named = named.clone().with_recorded_trust(known).await;
         }
@@ -142,6 +149,10 @@ impl RestoreTarget for ConsulTarget {
 
     fn fit(&self, item: &Item) -> TargetFit {
         source_http::fit(item, is_consul_origin)
+    }
+
+    fn kube_connection(&self) -> Option<&KubeConnection> {
+        Some(&self.connection)
     }
 
     fn plan<'a>(
