@@ -21,6 +21,23 @@ sources:
   #   # Vault and Consul are read every 5 minutes, and NeuVector every 15, within budgets for load and storage.
   #   interval: auto    # or never, or a duration such as 30m
 
+# Adds a source for a Vault that HashiCorp's chart installed with `server.ha.raft.enabled`. See docs/vault.md.
+vault:
+  enabled: false
+  # The name and namespace of Vault's StatefulSet. The agent connects to NAME-active.NAMESPACE.svc:8200.
+  name: vault
+  namespace: vault
+  # Set this to `global.tlsDisable` of Vault's chart, which is true by default.
+  tlsDisable: false
+  # The Kubernetes auth role with which the agent logs in, unless you set tokenSecret.
+  role: strongroom
+  # Secrets in the agent's namespace, each with the key to mount: the unseal keys, the CA certificate and a Vault token.
+  keysSecret: {name: "", key: init.json}
+  caSecret: {name: "", key: ca.crt}
+  tokenSecret: {name: "", key: token}
+  # Other keys of the source, which take precedence, such as server_name or address.
+  source: {}
+
 # Lets teams restore their own namespace with a NamespaceRestore resource, and installs its CRD.
 # You also opt in each namespace. See docs/restore-requests.md.
 restoreRequests:

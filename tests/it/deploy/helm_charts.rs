@@ -402,6 +402,43 @@ fn helm_agent_role_has_no_wildcard_get() {
 }
 
 #[tests::second_tier]
+fn helm_vault_values_add_a_source_and_its_mounts() {
+    let source = |objects: &[Value]| {
+        let text = config_file(objects, AGENT, "pod.json");
+        let config: Value = serde_json::from_str(text).expect("pod.json is JSON");
+        config["settings"]["sources"][1].clone()
+    };
+    let has = |list: &Value, item| list.as_array().is_some_and(|list| list.contains(&item));
+    let (name, directory) = ("strongroom-vault", "/etc/strongroom-vault");
+    for helm in Helm::all("helm_vault_values_add_a_source_and_its_mounts") {
+        let objects = helm.render(AGENT, "vault", &json!({}));
+        let expected = json!({"kind": "vault", "address": "https://vault-active.vault.svc:8200",
+            "auth": {"method": "kubernetes", "role": "strongroom"},
+            "ca": format!("{directory}/ca"), "keys_file": format!("{directory}/keys_file")});
+        assert_eq!(source(&objects), expected);
+        let pod = &find(&objects, "Deployment", AGENT)["spec"]["template"]["spec"];
+        let mount = json!({"name": name, "mountPath": directory, "readOnly": true});
+        assert!(has(&pod["containers"][0]["volumeMounts"], mount));
+        let secret = |name: &str, key: &str, path: &str| json!({"secret": {"name": name, "items": [{"key": key, "path": path}], "optional": true}});
+        let secrets =
+            [secret("vault-ca", "ca.crt", "ca"), secret("vault-keys", "init.json", "keys_file")];
+        assert!(has(&pod["volumes"], json!({"name": name, "projected": {"sources": secrets}})));
+
+        let values = json!({"vault": {"enabled": true, "name": "a", "namespace": "b",
+            "tlsDisable": true, "tokenSecret": {"name": "c"}, "source": {"wait_seconds": 9}}});
+        let expected = json!({"kind": "vault", "address": "http://a-active.b.svc:8200",
+            "token_file": format!("{directory}/token_file"), "wait_seconds": 9});
+        assert_eq!(source(&helm.render(AGENT, "default", &values)), expected);
+
+        // `--reuse-values` from an older chart leaves the value unset.
+        assert_eq!(source(&helm.render(AGENT, "default", &json!({"vault": null}))), Value::Null);
+        let twice = json!({"vault": {"enabled": true}, "sources": [{"kind": "vault"}]});
+        helm.refusal(AGENT, AGENT, &twice, "set vault.source.name");
+        helm.refusal(AGENT, AGENT, &json!({"vault": {"source": {"adress": "a"}}}), "adress");
+    }
+}
+
+#[tests::second_tier]
 fn helm_plain_agent_manifest_is_current() {
     let directory = workspace().join("deploy/kubernetes");
     for helm in Helm::all("helm_plain_agent_manifest_is_current") {

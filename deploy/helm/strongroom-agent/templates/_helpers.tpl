@@ -65,9 +65,32 @@ subjects:
 {{- regexFind "strongroom-enroll-\\S*" (default "" .Values.token) -}}
 {{- end }}
 
+{{/* The Secrets of `vault` that are set, by the key of the source that refers to their file. */}}
+{{- define "strongroom-agent.vaultSecrets" -}}
+{{- $vault := .Values.vault | default dict -}}
+{{- range $key, $secret := dict "keys_file" $vault.keysSecret "ca" $vault.caSecret "token_file" $vault.tokenSecret -}}
+  {{- if and $vault.enabled ($secret | default dict).name }}{{ dict $key $secret | toYaml | nindent 0 }}{{ end -}}
+{{- end -}}
+{{- end }}
+
+{{/* The source for `vault`. The chart's other Services also route to sealed nodes and standbys. */}}
+{{- define "strongroom-agent.vaultSource" -}}
+{{- $vault := .Values.vault -}}
+{{- $scheme := $vault.tlsDisable | default false | ternary "http" "https" -}}
+{{- $source := dict "kind" "vault" "address" (printf "%s://%s-active.%s.svc:8200" $scheme ($vault.name | default "vault") ($vault.namespace | default "vault")) -}}
+{{- range $key, $secret := include "strongroom-agent.vaultSecrets" . | fromYaml }}{{ $_ := set $source $key (print "/etc/strongroom-vault/" $key) }}{{ end -}}
+{{- range $key, $value := $vault.source }}{{ $_ := set $source $key $value }}{{ end -}}
+{{- if not (or $source.token_file $source.auth) }}{{ $_ := set $source "auth" (dict "method" "kubernetes" "role" ($vault.role | default "strongroom")) }}{{ end -}}
+{{- range .Values.sources -}}
+  {{- if eq (.name | default .kind) ($source.name | default "vault") }}{{ fail "vault.enabled adds a source whose name is already in sources. Remove that one, or set vault.source.name" }}{{ end -}}
+{{- end -}}
+{{- toYaml $source -}}
+{{- end }}
+
 {{/* The sources. restoreRequests applies to the first one that backs up this cluster. */}}
 {{- define "strongroom-agent.sources" -}}
 {{- $sources := deepCopy .Values.sources -}}
+{{- if (.Values.vault | default dict).enabled }}{{ $sources = append $sources (include "strongroom-agent.vaultSource" . | fromYaml) }}{{ end -}}
 {{- $isWanted := dig "restoreRequests" "enabled" false .Values.AsMap -}}
 {{- range $sources -}}
   {{- if and $isWanted (eq .kind "kubernetes") (not .kubeconfig) }}{{ $_ := set . "restore_requests" true }}{{ $isWanted = false }}{{ end -}}

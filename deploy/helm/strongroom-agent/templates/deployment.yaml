@@ -1,5 +1,6 @@
 {{- $name := include "strongroom-agent.fullname" . }}
 {{- $selector := include "strongroom-agent.selectorLabels" . | fromYaml }}
+{{- $vaultSecrets := include "strongroom-agent.vaultSecrets" . | fromYaml }}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -62,6 +63,9 @@ spec:
             - {name: tmp, mountPath: /tmp}
             - {name: config, mountPath: /etc/strongroom, readOnly: true}
             - {name: token, mountPath: /etc/strongroom-token, readOnly: true}
+            {{- if $vaultSecrets }}
+            - {name: strongroom-vault, mountPath: /etc/strongroom-vault, readOnly: true}
+            {{- end }}
             {{- with .Values.extraVolumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -79,6 +83,15 @@ spec:
               - {key: {{ empty .Values.existingSecret | ternary "token" .Values.existingSecretKey | quote }}, path: token}
             # The token is not needed after enrollment.
             optional: true
+        {{- with $vaultSecrets }}
+        - name: strongroom-vault
+          projected:
+            # A missing Secret must not stop the backups of the other sources.
+            sources:
+              {{- range $path, $secret := . }}
+              - secret: {name: {{ quote $secret.name }}, items: [{key: {{ quote $secret.key }}, path: {{ $path }}}], optional: true}
+              {{- end }}
+        {{- end }}
         {{- with .Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
