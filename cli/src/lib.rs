@@ -101,8 +101,10 @@ async fn dispatch(cli: Cli, context: &Context) -> Result<()> {
         Command::Open(arguments) => Box::pin(commands::open::run(&arguments, context)).await,
         Command::Undo(arguments) => commands::undo::run(arguments, context).await,
         Command::Source(verb) => commands::backup_sources::source::run(verb, context).await,
-        Command::Vault(verb) => commands::backup_sources::vault::run(verb, context),
-        Command::Consul(verb) => commands::backup_sources::consul::run(verb, context),
+        Command::Vault(verb) => Box::pin(commands::backup_sources::vault::run(verb, context)).await,
+        Command::Consul(verb) => {
+            Box::pin(commands::backup_sources::consul::run(verb, context)).await
+        }
         Command::Neuvector(verb) => commands::backup_sources::neuvector::run(verb, context),
         Command::Snapshot(verb) => commands::control_plane::snapshot::run(verb, context).await,
         Command::Finding(verb) => commands::finding::run(verb, context).await,

@@ -118,10 +118,10 @@ pub enum Command {
     /// Discover applications to back up in a cluster
     #[command(subcommand)]
     Source(source::SourceCommand),
-    /// Read a Vault snapshot file offline, using its unseal keys
+    /// Read Vault secrets from a backup or a snapshot file
     #[command(subcommand)]
     Vault(vault::VaultCommand),
-    /// Read a Consul snapshot file offline
+    /// Read Consul keys from a backup or a snapshot file
     #[command(subcommand)]
     Consul(consul::ConsulCommand),
     /// Validate and read a NeuVector export offline

@@ -44,6 +44,7 @@ cluster register a --signing-key @
 cluster token create --count 1 --recovery-pub @
 consul {list,verify} @streamed
 consul get @streamed key
+{consul,vault} {list,get} a@1 a {--kek,--recovery-key,--share} @
 coordinator run --config @
 coordinator up --check --config @
 coordinator join --dir new --listen ADDRESS --token-file @

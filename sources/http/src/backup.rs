@@ -142,6 +142,11 @@ impl<'p> BackedUpSource<'p> {
         self.items().find(|(_, item)| item.key.path == name.as_bytes())
     }
 
+    /// Returns the name of the source.
+    pub fn source_name(&self) -> &str {
+        &self.root.key.source
+    }
+
     /// Returns whether the source has a file with this name.
     pub fn has_file(&self, name: &str) -> bool {
         self.item(name).is_some()

@@ -7,7 +7,7 @@ use tests::{Agent, Cli, text};
 
 use crate::vault::backup::{
     assert_findings, back_up, back_up_complete, enroll_agent, failing_backup, item, outcome,
-    restore, restore_safety, show, undo,
+    restore, restore_safety, reveals, run_with_kek, show, undo,
 };
 
 /// Changes one object of each type, checks the plan of a full restore, and runs it.
@@ -187,6 +187,14 @@ async fn consul_without_acls_needs_only_an_address() {
     .await;
     let backup = back_up_complete(&agent).await;
     consul.call("DELETE", "kv/first", "").await;
+    let listed = run_with_kek(&agent, &["consul", "list", &agent.cluster]).await.success().json();
+    assert!(listed["keys"][0]["key"] == "first" && listed["read"].is_string(), "{listed}");
+    assert_eq!(reveals(&agent).await, 0);
+    let id = format!("{}@{backup}", agent.cluster);
+    let old = run_with_kek(&agent, &["consul", "get", &id, "first"]).await.success().json();
+    assert_eq!((&old["value"], reveals(&agent).await), (&json!("there"), 1));
+    let other = run_with_kek(&agent, &["vault", "list", &id]).await;
+    other.assert_refused("another product", Code::NothingMatches, &["no Vault snapshot"]);
     restore(&agent, backup, &["--to-consul"]).await.assert_refused(
         "not told to overwrite",
         Code::Conflict,

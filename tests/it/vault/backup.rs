@@ -81,6 +81,12 @@ pub(crate) async fn restore(agent: &Agent, backup: u64, arguments: &[&str]) -> C
     .await
 }
 
+/// Returns the number of times that the audit log says a secret of the agent's cluster was shown.
+pub(crate) async fn reveals(agent: &Agent) -> usize {
+    let events = agent.cli.json(&["audit", "list", &agent.cluster, "--limit", "0"]).await;
+    events.as_array().expect("a list").iter().filter(|it| it["act"] == "reveal-secret").count()
+}
+
 /// Returns the JSON output of `backup show`.
 pub(crate) async fn show(agent: &Agent, backup: u64) -> Value {
     run_with_kek(agent, &["backup", "show", &format!("{}@{backup}", agent.cluster)])

@@ -10,6 +10,7 @@ mod items;
 mod kubevault;
 mod lost;
 mod lost_three_nodes;
+mod old_values;
 mod openbao;
 mod openbao_proof;
 mod preview;

@@ -1,5 +1,4 @@
-//! `strongroom consul`: verifies and reads a local Consul snapshot file, without contacting any
-//! server.
+//! `strongroom consul`: verifies and reads a Consul snapshot, without contacting Consul.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -10,31 +9,38 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use clap::{Args, Subcommand};
 use client::backup::formats::archive::{self, flaw_to_error, is_within};
+use client::backup::formats::backed_up_snapshot::{BackedUpSnapshot, SnapshotReading};
 use client::{Error, Result};
 use proto_types::{ByteCount, Code};
 use serde::Serialize;
 use vault_format::consul::{ConsulSnapshotKvEntry, type_name};
 use vault_format::{Product, Snapshot};
 
+use super::snapshot_args::SnapshotArgs;
 use super::snapshot_summary::{ArchiveView, labeled_rows};
 use crate::context::Context;
 use crate::output::TextTable;
 
-/// Commands for Consul snapshot files.
+/// Commands for Consul snapshots.
 #[derive(Debug, Subcommand)]
 pub enum ConsulCommand {
     /// List the KV keys in a snapshot, without their values
     #[command(after_help = "Examples:
-  # List all keys
-  strongroom consul list consul.snap
+  # List all keys in a cluster's newest backup
+  strongroom consul list harbour
 
-  # List the keys under a prefix
+  # List the keys under a prefix in a file
   strongroom consul list consul.snap app/db")]
     #[command(alias = "ls")]
     List(ListArgs),
     /// Print the raw value of a KV key
+    ///
+    /// If the snapshot is in a backup, the coordinators record this in the audit log.
     #[command(after_help = "Examples:
-  # Print one value
+  # Print a value as it was in backup 12
+  strongroom consul get harbour@12 app/db/url
+
+  # Print a value from a file
   strongroom consul get consul.snap app/db/url")]
     Get(GetArgs),
     /// Check a snapshot's integrity and summarize its contents
@@ -47,8 +53,8 @@ pub enum ConsulCommand {
 /// Arguments of `consul list`.
 #[derive(Debug, Args)]
 pub struct ListArgs {
-    /// Consul snapshot file
-    file: PathBuf,
+    #[command(flatten)]
+    snapshot: SnapshotArgs,
     /// List only this key or prefix [default: all]
     path: Option<String>,
 }
@@ -56,8 +62,8 @@ pub struct ListArgs {
 /// Arguments of `consul get`.
 #[derive(Debug, Args)]
 pub struct GetArgs {
-    /// Consul snapshot file
-    file: PathBuf,
+    #[command(flatten)]
+    snapshot: SnapshotArgs,
     /// Key to print, such as app/db/url
     key: String,
 }
@@ -96,7 +102,9 @@ impl KeyView {
 }
 
 #[derive(Serialize)]
-struct ListView {
+struct ListView<'a> {
+    #[serde(flatten)]
+    reading: Option<&'a SnapshotReading>,
     keys: Vec<KeyView>,
 }
 
@@ -112,13 +120,13 @@ struct VerifyView<'a> {
     vaults: Vec<&'a str>,
 }
 
-pub(crate) fn run(verb: ConsulCommand, context: &Context) -> Result<()> {
+pub(crate) async fn run(verb: ConsulCommand, context: &Context) -> Result<()> {
     match verb {
-        ConsulCommand::List(ListArgs { file, path }) => {
-            list(&file, path.as_deref().unwrap_or_default(), context)
+        ConsulCommand::List(ListArgs { snapshot, path }) => {
+            list(&snapshot, path.as_deref().unwrap_or_default(), context).await
         }
-        ConsulCommand::Get(GetArgs { file, key }) => {
-            get(&file, key.trim_start_matches('/'), context)
+        ConsulCommand::Get(GetArgs { snapshot, key }) => {
+            get(&snapshot, key.trim_start_matches('/'), context).await
         }
         ConsulCommand::Verify(VerifyArgs { file }) => {
             verify(&file, &archive::open(&file)?, context)
@@ -131,17 +139,33 @@ fn key_not_found(name: &str) -> Error {
         .with_remedy("run `strongroom consul list FILE` to list the keys")
 }
 
-fn list(file: &Path, folder: &str, context: &Context) -> Result<()> {
+/// Calls `see` with each key of the selected file or backup, and returns the backup.
+async fn for_each_key(
+    selected: &SnapshotArgs,
+    see: &mut dyn FnMut(ConsulSnapshotKvEntry),
+    context: &Context,
+) -> Result<Option<BackedUpSnapshot>> {
+    let backup = selected.read_backup(Product::Consul, context).await?;
+    let snapshot = match &backup {
+        Some(backup) => backup.snapshot.clone(),
+        None => archive::open(&selected.file)?,
+    };
+    snapshot.consul(see).map_err(flaw_to_error(&selected.file))?;
+    Ok(backup)
+}
+
+async fn list(selected: &SnapshotArgs, folder: &str, context: &Context) -> Result<()> {
     let mut keys = Vec::new();
     let mut see = |key: ConsulSnapshotKvEntry| {
         keys.extend(is_within(&key.name, folder).then(|| KeyView::of(&key)))
     };
-    archive::open(file)?.consul(&mut see).map_err(flaw_to_error(file))?;
+    let backup = for_each_key(selected, &mut see, context).await?;
     if keys.is_empty() && !folder.trim_matches('/').is_empty() {
         return Err(key_not_found(folder));
     }
     keys.sort_by(|a, b| a.key.cmp(&b.key));
-    context.screen.show(&ListView { keys }, |view| {
+    let reading = backup.as_ref().map(|backup| &backup.reading);
+    context.screen.show(&ListView { reading, keys }, |view| {
         let mut rows = TextTable::new(&["KEY", "SIZE", "FLAGS", "MODIFY INDEX"]);
         for KeyView { key, flags, bytes, modify_index, .. } in &view.keys {
             let size = ByteCount::new(*bytes as u64).to_string();
@@ -151,13 +175,16 @@ fn list(file: &Path, folder: &str, context: &Context) -> Result<()> {
     })
 }
 
-fn get(file: &Path, name: &str, context: &Context) -> Result<()> {
+async fn get(selected: &SnapshotArgs, name: &str, context: &Context) -> Result<()> {
     let mut found = None;
     let mut see = |key: ConsulSnapshotKvEntry| {
         found = Some(key).filter(|key| key.name == name.as_bytes()).or(found.take())
     };
-    archive::open(file)?.consul(&mut see).map_err(flaw_to_error(file))?;
+    let backup = for_each_key(selected, &mut see, context).await?;
     let key = found.ok_or_else(|| key_not_found(name))?;
+    if let Some(backup) = &backup {
+        backup.record_reveal().await?;
+    }
     if !context.screen.is_json() {
         return context.screen.value(&key.value);
     }

@@ -2,6 +2,7 @@
 
 pub mod consul;
 pub mod neuvector;
+mod snapshot_args;
 mod snapshot_summary;
 pub mod source;
 pub mod vault;

@@ -3,6 +3,7 @@
 //! exports.
 
 pub mod archive;
+pub mod backed_up_snapshot;
 pub mod neuvector;
 pub mod server_file;
 pub mod vault;

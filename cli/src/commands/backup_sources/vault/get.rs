@@ -1,7 +1,6 @@
 //! `strongroom vault get`: prints a KV secret or a configuration item from a Vault snapshot.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 
 use backup::text::escape::plain;
 use clap::Args;
@@ -14,6 +13,7 @@ use vault_format::vault::{ConfigItem, KvSecret, KvSecretVersion, KvVersionState}
 
 use super::keys::KeyArgs;
 use super::list::resolve_path;
+use crate::commands::backup_sources::snapshot_args::SnapshotArgs;
 use crate::commands::backup_sources::snapshot_summary::labeled_rows;
 use crate::context::Context;
 use crate::output::TextTable;
@@ -21,8 +21,8 @@ use crate::output::TextTable;
 /// Arguments of `vault get`.
 #[derive(Debug, Args)]
 pub struct GetArgs {
-    /// Vault snapshot file
-    file: PathBuf,
+    #[command(flatten)]
+    snapshot: SnapshotArgs,
     /// Path of the secret, policy, role, entity or group, such as secret/shop/db or
     /// sys/policies/acl/shop
     path: String,
@@ -41,8 +41,8 @@ pub(super) fn format_value(value: &RawValue) -> String {
     serde_json::from_str(value.get()).unwrap_or_else(|_| value.get().to_owned())
 }
 
-pub(super) fn run(arguments: &GetArgs, context: &Context) -> Result<()> {
-    let [opened] = arguments.keys.open([&arguments.file], context)?;
+pub(super) async fn run(arguments: &GetArgs, context: &Context) -> Result<()> {
+    let (opened, backup) = arguments.keys.open_selected(&arguments.snapshot, context).await?;
     let (catalog, screen) = (&opened.catalog, &context.screen);
     let path = resolve_path(catalog, &arguments.path);
     if let Some(entry) = catalog.damage_of(&path, arguments.version) {
@@ -55,7 +55,8 @@ pub(super) fn run(arguments: &GetArgs, context: &Context) -> Result<()> {
     if let Some(item) = catalog.config_items.get(&path) {
         return show_config_item(&path, item, arguments, context);
     }
-    let secrets = opened.secrets([path.as_str()]).map_err(flaw_to_error(&arguments.file))?;
+    let secrets =
+        opened.secrets([path.as_str()]).map_err(flaw_to_error(&arguments.snapshot.file))?;
     let Some(secret) = secrets.get(&path) else {
         let is_folder = catalog
             .secrets
@@ -73,6 +74,9 @@ pub(super) fn run(arguments: &GetArgs, context: &Context) -> Result<()> {
             "version {} was deleted before the snapshot was taken, but not destroyed",
             version.number
         ));
+    }
+    if let Some(backup) = &backup {
+        backup.record_reveal().await?;
     }
     show_fields(&path, data, arguments, context, |fields| {
         describe(&path, secret, version, fields, context)

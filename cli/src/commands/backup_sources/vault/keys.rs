@@ -1,4 +1,4 @@
-//! Decrypts Vault snapshots with unseal keys that are read from files or entered at a prompt.
+//! Decrypts Vault snapshots with unseal keys from a backup, from files or from a prompt.
 
 use std::io::{ErrorKind, IsTerminal};
 use std::path::{Path, PathBuf};
@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use backup::text::escape;
 use clap::Args;
 use client::backup::formats::archive::{self, flaw_to_error};
+use client::backup::formats::backed_up_snapshot::BackedUpSnapshot;
 use client::{Error, Result};
 use proto_types::Code;
 use source_vault::read_keys;
@@ -16,6 +17,7 @@ use vault_format::{ArchiveError, Product};
 use zeroize::Zeroizing;
 
 use super::seal::SealArgs;
+use crate::commands::backup_sources::snapshot_args::SnapshotArgs;
 use crate::context::Context;
 use crate::terminal::share_entry::{MAX_INVALID_ENTRIES, NoEchoGuard};
 
@@ -26,7 +28,7 @@ const KEY_FORMATS_HINT: &str = "--keys accepts the output of `vault operator ini
 #[derive(Debug, Args)]
 pub(super) struct KeyArgs {
     /// File with unseal keys: the output of `vault operator init`, KubeVault's unseal key
-    /// Secret, or a plain list of keys; repeatable [default: prompt for the keys]
+    /// Secret, or a plain list of keys; repeatable [default: a backup's own keys, or a prompt]
     #[arg(long, value_name = "FILE")]
     keys: Vec<PathBuf>,
     #[command(flatten)]
@@ -112,17 +114,7 @@ impl KeyArgs {
         let mut keys = self.read(&outlines)?;
         let mut opened = Vec::new();
         for (path, outline) in paths.into_iter().zip(outlines) {
-            if self.keys.is_empty()
-                && outline.seal.is_shamir()
-                && outline.matching_shares(&keys).is_err()
-            {
-                keys.extend(prompt_for_keys(path, &outline)?);
-            }
-            let vault = outline.open(&keys).map_err(decrypt_error(path))?;
-            if !vault.catalog.damaged.is_empty() {
-                context.screen.warn(&damage_message(path, &vault.catalog.damaged));
-            }
-            opened.push(vault);
+            opened.push(self.decrypt(path, &outline, &mut keys, context)?);
         }
         opened.try_into().map_err(|_| {
             Error::new(
@@ -131,6 +123,44 @@ impl KeyArgs {
                  input files",
             )
         })
+    }
+
+    /// Decrypts the selected file or backup, and also returns the backup.
+    pub(super) async fn open_selected(
+        &self,
+        selected: &SnapshotArgs,
+        context: &Context,
+    ) -> Result<(DecryptedVault, Option<BackedUpSnapshot>)> {
+        let path = selected.file.as_path();
+        let Some(backup) = selected.read_backup(Product::Vault, context).await? else {
+            return self.open([path], context).map(|[opened]| (opened, None));
+        };
+        let folder = self.consul_path.as_deref().or(backup.folder.as_deref());
+        let outline = backup.snapshot.vault(folder).map_err(flaw_to_error(path))?;
+        let mut keys = self.read(std::slice::from_ref(&outline))?;
+        keys.extend(backup.keys.clone());
+        Ok((self.decrypt(path, &outline, &mut keys, context)?, Some(backup)))
+    }
+
+    /// Decrypts one snapshot. Without `--keys`, prompts for missing keys and adds them to `keys`.
+    fn decrypt(
+        &self,
+        path: &Path,
+        outline: &VaultOutline,
+        keys: &mut UnsealKeySet,
+        context: &Context,
+    ) -> Result<DecryptedVault> {
+        if self.keys.is_empty()
+            && outline.seal.is_shamir()
+            && outline.matching_shares(keys).is_err()
+        {
+            keys.extend(prompt_for_keys(path, outline)?);
+        }
+        let vault = outline.open(keys).map_err(decrypt_error(path))?;
+        if !vault.catalog.damaged.is_empty() {
+            context.screen.warn(&damage_message(path, &vault.catalog.damaged));
+        }
+        Ok(vault)
     }
 }
 

@@ -1,10 +1,10 @@
 //! `strongroom vault list`: lists the mounts, secrets and configuration items in a Vault snapshot.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 
 use clap::Args;
 use client::backup::formats::archive::is_within;
+use client::backup::formats::backed_up_snapshot::SnapshotReading;
 use client::backup::formats::vault::not_found_error;
 use client::{Result, datetime};
 use proto_types::{LogTime, count};
@@ -12,14 +12,15 @@ use serde::Serialize;
 use vault_format::vault::{ConfigItemKind, KvSecret, KvVersionState, VaultCatalog, VaultMount};
 
 use super::keys::KeyArgs;
+use crate::commands::backup_sources::snapshot_args::SnapshotArgs;
 use crate::context::Context;
 use crate::output::TextTable;
 
 /// Arguments of `vault list`.
 #[derive(Debug, Args)]
 pub struct ListArgs {
-    /// Vault snapshot file
-    file: PathBuf,
+    #[command(flatten)]
+    snapshot: SnapshotArgs,
     /// List only this mount, folder or item, such as secret/shop or sys/policies [default:
     /// everything]
     path: Option<String>,
@@ -29,6 +30,8 @@ pub struct ListArgs {
 
 #[derive(Serialize)]
 struct ListView<'a> {
+    #[serde(flatten)]
+    reading: Option<&'a SnapshotReading>,
     mounts: Vec<&'a VaultMount>,
     secrets: Vec<SecretView<'a>>,
     config_items: Vec<ConfigItemView<'a>>,
@@ -101,12 +104,13 @@ pub(super) fn resolve_path(catalog: &VaultCatalog, typed: &str) -> String {
     without.unwrap_or_else(|| typed.to_owned())
 }
 
-pub(super) fn run(arguments: &ListArgs, context: &Context) -> Result<()> {
-    let [opened] = arguments.keys.open([&arguments.file], context)?;
+pub(super) async fn run(arguments: &ListArgs, context: &Context) -> Result<()> {
+    let (opened, backup) = arguments.keys.open_selected(&arguments.snapshot, context).await?;
     let catalog = &opened.catalog;
     let path = resolve_path(catalog, arguments.path.as_deref().unwrap_or_default());
     let secrets = catalog.secrets.iter().filter(|(name, _)| is_within(name.as_bytes(), &path));
     let view = ListView {
+        reading: backup.as_ref().map(|backup| &backup.reading),
         mounts: catalog
             .mounts
             .iter()

@@ -1,5 +1,4 @@
-//! `strongroom vault`: verifies and decrypts a local Vault snapshot file, without contacting any
-//! server.
+//! `strongroom vault`: verifies and decrypts a Vault snapshot, without contacting Vault.
 
 mod diff;
 mod get;
@@ -15,26 +14,34 @@ use crate::context::Context;
 pub(crate) use keys::read_all;
 pub(crate) use seal::SealArgs;
 
-/// Commands for Vault snapshot files.
+/// Commands for Vault snapshots.
 #[derive(Debug, Subcommand)]
 pub enum VaultCommand {
     /// List the mounts and secrets in a snapshot, without their values
     #[command(after_help = "Examples:
-  # List everything, prompting for the unseal keys
+  # List everything in a cluster's newest backup
+  strongroom vault list harbour
+
+  # List everything in a file, prompting for the unseal keys
   strongroom vault list vault.snap
 
   # List the secrets under a path
   strongroom vault list vault.snap secret/shop --keys keys.json")]
     #[command(alias = "ls")]
-    List(list::ListArgs),
+    List(Box<list::ListArgs>),
     /// Print a secret from a snapshot
+    ///
+    /// If the snapshot is in a backup, the coordinators record this in the audit log.
     #[command(after_help = "Examples:
-  # Print the latest version
+  # Print a secret as it was in backup 12
+  strongroom vault get harbour@12 secret/shop/db
+
+  # Print the latest version in a file
   strongroom vault get vault.snap secret/shop/db --keys keys.json
 
   # Print one field of an earlier version
   strongroom vault get vault.snap secret/shop/db --version 2 --field password --keys keys.json")]
-    Get(get::GetArgs),
+    Get(Box<get::GetArgs>),
     /// Show the differences between two snapshots
     #[command(after_help = "Examples:
   # List the changed mounts, secrets and fields
@@ -55,10 +62,10 @@ pub enum VaultCommand {
     Verify(verify::VerifyArgs),
 }
 
-pub(crate) fn run(verb: VaultCommand, context: &Context) -> Result<()> {
+pub(crate) async fn run(verb: VaultCommand, context: &Context) -> Result<()> {
     match verb {
-        VaultCommand::List(arguments) => list::run(&arguments, context),
-        VaultCommand::Get(arguments) => get::run(&arguments, context),
+        VaultCommand::List(arguments) => list::run(&arguments, context).await,
+        VaultCommand::Get(arguments) => get::run(&arguments, context).await,
         VaultCommand::Diff(arguments) => diff::run(&arguments, context),
         VaultCommand::Verify(arguments) => verify::run(&arguments, context),
     }
