@@ -22,3 +22,4 @@ mod slow;
 mod snapshot_time;
 mod snapshot_verification;
 mod state;
+mod transit_key;
