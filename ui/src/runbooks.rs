@@ -13,18 +13,18 @@ macro_rules! runbooks {
 
 /// The path and the Markdown text of each page that has runbooks.
 const RUNBOOKS: &[(&str, &str)] = runbooks![
+    "consul",
     "coordinators",
     "keys",
     "lost-coordinators",
+    "neuvector",
     "start-machines",
     "troubleshooting",
     "users",
+    "vault",
     "operations/alerts",
     "operations/cluster-lost",
-    "operations/consul-lost",
-    "operations/neuvector-lost",
     "operations/upgrade",
-    "operations/vault-lost",
 ];
 
 /// Returns the path, the title and the remaining text of a page.

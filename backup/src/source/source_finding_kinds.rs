@@ -11,7 +11,7 @@ proto_types::finding_kinds! {
     TOKEN_REFUSED = "source-token-refused", Critical, ByItself,
         "give the agent a token with the policy in docs/vault.md or docs/consul.md, or a \
          NeuVector API key with the reader role, then run `strongroom backup now --config \
-         agent.toml`. If NeuVector is empty, see docs/operations/neuvector-lost.md";
+         agent.toml`. If NeuVector is empty, see docs/neuvector.md#restore-a-lost-neuvector";
     /// The agent discarded four consecutive Vault or Consul snapshots. They were truncated, damaged
     /// or stalled, or the server lost its leadership during the transfer. If Vault's seal
     /// mechanism (such as its KMS) fails, Vault sends a truncated snapshot but still returns
@@ -25,7 +25,7 @@ proto_types::finding_kinds! {
     /// and after a controller died during an import.
     NOT_READY = "source-not-ready", Warning, ByItself,
         "see the agent's log for the cause. If no Vault server recovers, see \
-         docs/operations/vault-lost.md. If a NeuVector import does not finish, repeat it, or run \
+         docs/vault.md#restore-a-lost-vault. If a NeuVector import does not finish, repeat it, or run \
          `strongroom restore --cluster NAME --backup NUMBER --to-neuvector` with the number of the \
          last complete backup";
     /// Some items in a source could not be read. New backups are marked incomplete. They contain

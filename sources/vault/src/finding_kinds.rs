@@ -36,19 +36,19 @@ proto_types::finding_kinds! {
     ROOT_TOKEN_REVOKED = "source-vault-root-token-revoked", Warning, ByItself,
         "put a valid root token into `keys_file` or the unsealer's Secret. If you keep no root token \
          on purpose, remove the revoked one there, and rehearse \"Regaining access\" in \
-         docs/operations/vault-lost.md";
+         docs/vault.md#regaining-access";
     /// Earlier backups have a valid root token, but the keys that the agent now reads come without one.
     /// This happens if you replace `keys_file` with the output of `vault operator rekey`. Without a root
     /// token, you need another way to log in to a restored Vault.
     ROOT_TOKEN_LOST = "source-vault-root-token-lost", Warning, ByItself,
         "put the root token back into `keys_file` or the unsealer's Secret; keys.json in an earlier \
          backup has it. If you keep no root token on purpose, revoke all of them, and rehearse \
-         \"Regaining access\" in docs/operations/vault-lost.md";
+         \"Regaining access\" in docs/vault.md#regaining-access";
     /// The backup contains no Vault token, because the agent logs in and the unseal keys come without
     /// a root token. To verify and use a restored Vault, you need another way to log in.
     NO_TOKEN = "source-vault-no-token", Info, ByItself,
         "add a root token to `keys_file`, or rehearse \"Regaining access\" in \
-         docs/operations/vault-lost.md";
+         docs/vault.md#regaining-access";
     /// Vault is not backed up, because its storage backend does not support snapshots. Snapshots
     /// need the Raft backend, or a Consul backend that a KubeVault AppBinding names.
     BACKEND = "source-vault-backend", Critical, ByItself,

@@ -60,7 +60,7 @@ async fn operations_consul_lost_with_the_coordinators_and_a_private_ca() {
         ("TOKEN_FILE", text(&token)),
     ];
     variables.extend(access.iter().map(|(name, value)| (*name, value.as_str())));
-    let mut page = Runbook::open(&fleet, "consul-lost.md", &[]);
+    let mut page = Runbook::open(&fleet, "consul.md#restore-a-lost-consul", &[]);
     assert!(page.run(&variables).await.contains(" complete"));
     page.run(&variables).await;
     let keys = std::fs::read_to_string(work.join("keys/keys.json")).expect("keys");

@@ -118,7 +118,8 @@ async fn operations_neuvector_lost_is_restored_to_an_earlier_backup() {
         ("WORK", text(&work)),
         ("VOLUME", text(&volume)),
     ];
-    let mut page = Runbook::open(&fleet, "neuvector-lost.md", &fleet.addresses());
+    let mut page =
+        Runbook::open(&fleet, "neuvector.md#restore-a-lost-neuvector", &fleet.addresses());
     assert!(page.run(&variables).await.contains(" complete"));
     let plan = page.run(&variables).await;
     assert!(plan.contains("NvClusterSecurityRule/late"), "{plan}");
@@ -415,7 +416,7 @@ async fn operations_neuvector_lost_with_the_coordinators() {
         ("VOLUME", text(&volume)),
     ];
     variables.extend(access.iter().map(|(name, value)| (*name, value.as_str())));
-    let mut page = Runbook::open(&fleet, "neuvector-lost.md", &[]);
+    let mut page = Runbook::open(&fleet, "neuvector.md#restore-a-lost-neuvector", &[]);
     for expected in [" complete", "to create", "all equal"] {
         let printed = page.run(&variables).await;
         assert!(printed.contains(expected), "{printed}");

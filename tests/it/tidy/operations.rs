@@ -25,14 +25,24 @@ fn operations_every_runbook_has_a_test() {
         "neuvector/lost.rs",
         "raft/rolled_back.rs",
         "vault/kubevault.rs",
+        "vault/openbao_proof.rs",
+        "vault/transit_key.rs",
         "kubernetes/restore_requests/kinds.rs",
     ]
     .map(source)
     .concat();
-    for name in ["coordinators.md", "lost-coordinators.md", "troubleshooting.md"] {
+    // The pages of the sources also have examples. Only their runbooks use the variable `DECRYPT`.
+    for (name, marker) in [
+        ("coordinators.md", "\n```sh\n"),
+        ("lost-coordinators.md", "\n```sh\n"),
+        ("troubleshooting.md", "\n```sh\n"),
+        ("consul.md", " $DECRYPT "),
+        ("neuvector.md", " $DECRYPT "),
+        ("vault.md", " $DECRYPT "),
+    ] {
         let path = tests::host::binary::workspace().join("docs").join(name);
         let page = std::fs::read_to_string(path).expect("a page can be read");
-        for section in page.split("\n## ").skip(1).filter(|it| it.contains("\n```sh\n")) {
+        for section in page.split("\n## ").skip(1).filter(|it| it.contains(marker)) {
             let heading = section.lines().next().expect("a heading");
             let runbook = format!("{name}#{}", heading.to_lowercase().replace(' ', "-"));
             assert!(tests.contains(&format!("\"{runbook}\"")), "{runbook} is followed by no test");

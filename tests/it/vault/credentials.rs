@@ -90,7 +90,7 @@ async fn vault_full_restore_names_the_credentials_that_become_valid_again() {
 /// Returns the code blocks of "Regaining access" in the runbook: Vault's setting, OpenBao's setting,
 /// and the commands.
 pub(crate) fn regaining_access() -> Vec<String> {
-    let page = tests::host::binary::workspace().join("docs/operations/vault-lost.md");
+    let page = tests::host::binary::workspace().join("docs/vault.md");
     let page = std::fs::read_to_string(page).expect("a page");
     let section = page.split("## Regaining access").nth(1).expect("a section");
     let blocks = section.split("```").skip(1).step_by(2).take(3);

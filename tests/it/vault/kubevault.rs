@@ -443,7 +443,7 @@ async fn operations_vault_lost_with_all_its_nodes_and_its_secret() {
         ("NODES", &nodes),
         ("SAFETY", text(&safety)),
     ];
-    let mut page = Runbook::open(&fleet, "vault-lost.md", &fleet.addresses());
+    let mut page = Runbook::open(&fleet, "vault.md#restore-a-lost-vault", &fleet.addresses());
     assert!(page.run(&variables).await.contains(" complete"));
     assert!(page.run(&variables).await.contains("2 to create"));
     let printed = match select(

@@ -95,7 +95,7 @@ async fn operations_vault_lost_with_auto_unseal_needs_same_key() {
         ("SAFETY", text(&safety)),
         ("KEYS", text(&file)),
     ];
-    let mut page = Runbook::open(&fleet, "vault-lost.md", &fleet.addresses());
+    let mut page = Runbook::open(&fleet, "vault.md#restore-a-lost-vault", &fleet.addresses());
     assert!(page.run(&variables).await.contains(" complete"));
     let _with_kubevault = page.split(3);
     for expected in ["1 to create", "all equal", "1 already equal"] {
@@ -198,7 +198,7 @@ async fn operations_vault_lost_after_new_unsealer_initialized() {
         ("NODES", &nodes),
         ("SAFETY", text(&safety)),
     ];
-    let mut page = Runbook::open(&fleet, "vault-lost.md", &fleet.addresses());
+    let mut page = Runbook::open(&fleet, "vault.md#restore-a-lost-vault", &fleet.addresses());
     for expected in [
         &[" complete"][..],
         &["2 to overwrite", text(&log)],
@@ -322,7 +322,7 @@ async fn operations_vault_lost_with_the_coordinators_and_a_private_ca() {
         ("KEYS", text(&keys)),
     ];
     variables.extend(access.iter().map(|(name, value)| (*name, value.as_str())));
-    let mut page = Runbook::open(&fleet, "vault-lost.md", &[]);
+    let mut page = Runbook::open(&fleet, "vault.md#restore-a-lost-vault", &[]);
     assert!(page.run(&variables).await.contains(" complete"));
     let _with_kubevault = page.split(3);
     for expected in ["1 to create", "3 nodes serving", "1 already equal"] {

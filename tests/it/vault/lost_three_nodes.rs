@@ -106,7 +106,7 @@ async fn lose_and_restore(case: &str, seal: &VaultClusterOptions) -> Option<()> 
         ("TOKEN_FILE", text(&token)),
         ("BASH_ENV", text(&profile)),
     ];
-    let mut page = Runbook::open(&fleet, "vault-lost.md", &fleet.addresses());
+    let mut page = Runbook::open(&fleet, "vault.md#restore-a-lost-vault", &fleet.addresses());
     page.run(&variables).await;
     let _with_kubevault = page.split(3);
     let (empty, mut verification) = (page.split(2), page.split(1));

@@ -268,8 +268,7 @@ async fn openbao_migration_fails_exactly_where_its_plan_says() {
     let backup = back_up_complete(&agent).await;
 
     let Some(mut bao) = Vault::empty(test, three_nodes()).await else { return };
-    let page = tests::host::binary::workspace().join("docs/vault-to-openbao.md");
-    let page = std::fs::read_to_string(page).expect("a page");
+    let page = tests::cli::runbook::read("vault.md#migrate-from-vault-to-openbao");
     let mut results = Vec::new();
     for line in page.lines().filter_map(|line| line.strip_prefix("strongroom ")) {
         let line = line.replace("$CLUSTER", &agent.cluster).replace("$DECRYPT", &kek_flag(&agent));

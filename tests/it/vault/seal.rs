@@ -197,7 +197,7 @@ async fn vault_seal_documented_command_decrypts_awskms() {
     let Some(vault) = Vault::start(test, options).await else { return };
     let directory = save_snapshot(&vault).await;
 
-    let page = std::fs::read_to_string(workspace().join("docs/vault-auto-unseal.md"));
+    let page = std::fs::read_to_string(workspace().join("docs/vault.md"));
     let page = page.expect("a page");
     let documented = page.split("--seal-command '").nth(1).and_then(|rest| rest.split('\'').next());
     let path = format!("{}:/usr/bin:/bin", text(moto.parent().expect("a directory")));

@@ -832,7 +832,9 @@ fn reinitialized_vault_is_one_finding_until_restored() {
     let [raised, _] = source.ledger.outdated_findings(&context);
     let [finding] = &raised[..] else { panic!("{raised:?}") };
     assert_eq!((&*finding.kind, &finding.held_points[..]), ("source-other-cluster", &[3][..]));
-    assert!(finding.remedy.contains("vault-lost.md") && finding.remedy.contains("c@3"));
+    assert!(
+        finding.remedy.contains("vault.md#restore-a-lost-vault") && finding.remedy.contains("c@3")
+    );
     source.content = before;
     assert_eq!(source.backup(), []);
     assert!(source.ledger.emptied.incidents.iter().all(LossIncident::is_over));

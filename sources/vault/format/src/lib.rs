@@ -2,7 +2,7 @@
 //! chunks.
 //!
 //! This crate reads only the streams that it is given and does not access files or servers. It
-//! contains no vendor code. `docs/vault.md` records which format details were observed on running
+//! contains no vendor code. `docs/formats.md` records which format details were observed on running
 //! servers and which come from their source code.
 
 mod archive;

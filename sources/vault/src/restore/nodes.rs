@@ -245,7 +245,7 @@ pub(super) async fn wait_until_serving(
             let message =
                 instructions.iter().fold(message, |message, next| format!("{message}; {next}"));
             let step =
-                "fix the cause in the Vault logs; docs/operations/vault-lost.md lists common ones";
+                "fix the cause in the Vault logs; docs/vault.md#common-errors lists common ones";
             return Err(resumable(Code::Unavailable, message, step));
         }
         if reported.elapsed() >= REPORT_INTERVAL {

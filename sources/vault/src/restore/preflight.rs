@@ -151,7 +151,7 @@ pub(super) async fn check_target(
         if open().any(|node| is_restored(&node)) {
             let instruction = RestartReason::MissedSnapshot.instruction(&stale.join(" and "));
             let message = format!("{message}. If all addresses are correct, {instruction}");
-            let remedy = "then repeat step 4 of docs/operations/vault-lost.md";
+            let remedy = "then repeat step 4 of docs/vault.md#restore-a-lost-vault";
             return Err(refusal(Code::InvalidArgument, message, remedy));
         }
         let remedy = "pass only the addresses of one Vault cluster";

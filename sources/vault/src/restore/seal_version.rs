@@ -11,7 +11,7 @@ use source_http::refusal;
 use vault_format::vault::VaultOutline;
 
 const REMEDY: &str = "pass --seal-config, --seal-key or --seal-command, so that strongroom can \
-     check that the seal still decrypts the root key; see docs/vault-auto-unseal.md";
+     check that the seal still decrypts the root key; see docs/vault.md#rotate-the-seal-key";
 
 #[derive(Debug, PartialEq, Eq)]
 enum RootKeyRisk {

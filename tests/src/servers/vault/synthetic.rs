@@ -1,4 +1,4 @@
-//! Generates synthetic Vault snapshots from the format in `docs/vault.md`. They can have any size
+//! Generates synthetic Vault snapshots from the format in `docs/formats.md`. They can have any size
 //! and can use OpenBao's layout.
 
 use std::io::{self, Read, Write};

@@ -256,7 +256,7 @@ pub(in super::super) fn check_access_after_import(
              has changed since, create a new API key with the admin role in the NeuVector console, \
              and pass it with --neuvector-key-file, together with the old password. \
              Alternatively, restore through the controllers' persistent volume (see \
-             docs/operations/neuvector-lost.md)",
+             docs/neuvector.md#restore-through-the-volume)",
         )),
     }
 }
@@ -499,7 +499,7 @@ fn import_warnings(wanted: &Export, found: &LiveControllerState) -> Vec<String> 
         | LiveControllerState::Empty(_) => true,
     };
     let by_volume = "to keep the federation, restore through the controllers' persistent volume (see \
-         docs/operations/neuvector-lost.md)";
+         docs/neuvector.md#restore-through-the-volume)";
     let federation = match &*wanted.header.exported_from_role {
         "master" if stands_alone => {
             Some(format!("the cluster becomes a primary without managed clusters; {by_volume}"))

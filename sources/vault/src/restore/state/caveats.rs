@@ -30,7 +30,7 @@ pub(super) const EXTERNAL_ENGINES: [&str; 14] = [
 ];
 
 pub(super) const REGAIN_ACCESS: &str =
-    "follow \"Regaining access\" in docs/operations/vault-lost.md";
+    "follow \"Regaining access\" in docs/vault.md#regaining-access";
 
 /// Refuses a snapshot with which Vault would not start.
 pub(super) fn require_startable(backup: &InspectedSnapshot) -> Result<(), RestoreError> {

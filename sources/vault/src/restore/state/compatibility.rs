@@ -104,7 +104,7 @@ pub(super) fn warnings(
 ) -> Vec<String> {
     let name = format!("OpenBao {}", backup::text::escape::plain(&target.version));
     let mut warnings = Vec::from_iter(is_from_vault.then(|| {
-        format!("this restore migrates a Vault backup to {name}; see docs/vault-to-openbao.md")
+        format!("this restore migrates a Vault backup to {name}; see docs/vault.md#migrate-from-vault-to-openbao")
     }));
     let Some(catalog) = catalog else {
         warnings.extend(is_from_vault.then(|| {
