@@ -131,6 +131,10 @@ pub(super) fn restorable_index(
             return (None, Some(format!("{cause}: {reason}")));
         }
     };
+    if backup::items::records::needs_full_restore(version_run.item) {
+        let id = timeline.backups[place].info.id();
+        return (None, Some(format!("only a full restore of {id} returns it")));
+    }
     if version_to_restore(version_run.item) == RestorableVersion::Nothing {
         return (None, Some("all of its versions are destroyed".to_owned()));
     }

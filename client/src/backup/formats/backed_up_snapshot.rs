@@ -13,6 +13,7 @@ use source_http::{BackedUpSource, KEYS, SnapshotOrigin, blocking, file_of, unusa
 use vault_format::vault::UnsealKeySet;
 use vault_format::{Product, Snapshot, SnapshotBytes};
 
+use super::unseal_keys;
 use crate::backup::items::browse::warn_about_backup;
 use crate::backup::readings::SourceAge;
 use crate::backup::{BackupKey, BackupRef, Repository, TrustView};
@@ -86,7 +87,14 @@ impl Repository {
         let bytes = source.file(file_of(writer)).await?.ok_or_else(missing)?;
         let bytes = Arc::new(SnapshotInMemory(Bytes::from_owner(bytes)));
         let snapshot = blocking(move || Snapshot::check(bytes)).await.map_err(unusable_snapshot)?;
-        let (keys, folder) = (unseal_keys(&source).await?, source.origin.folder.clone());
+        let (mut keys, folder) = (UnsealKeySet::default(), source.origin.folder.clone());
+        let mut files = Vec::from_iter(source.file(KEYS).await?);
+        if files.is_empty() && source.origin.generation.is_some() {
+            let own = (source.source_name(), &source.origin);
+            files = unseal_keys::find(session, (&opened, key), own, false).await?;
+        }
+        // The file has no unseal keys for Consul or auto-unseal. Decryption reports missing keys.
+        files.iter().for_each(|file| drop(keys.add_file("the backup", file)));
         let ages = SourceAge::of_backup(&opened).await;
         let age = ages.into_iter().find(|age| age.source == source.source_name());
         if let Some(age) = &age {
@@ -95,15 +103,6 @@ impl Repository {
         let (reading, client) = (SnapshotReading { backup: id, age }, self.client().cloned());
         Ok(BackedUpSnapshot { snapshot, folder, keys, reading, opened, client })
     }
-}
-
-async fn unseal_keys(source: &BackedUpSource<'_>) -> Result<UnsealKeySet> {
-    let mut keys = UnsealKeySet::default();
-    if let Some(file) = source.file(KEYS).await? {
-        // The file has no unseal keys for Consul or auto-unseal. Decryption reports missing keys.
-        let _ = keys.add_file("the backup", &file);
-    }
-    Ok(keys)
 }
 
 impl BackedUpSnapshot {

@@ -6,4 +6,5 @@ pub mod archive;
 pub mod backed_up_snapshot;
 pub mod neuvector;
 pub mod server_file;
+pub(crate) mod unseal_keys;
 pub mod vault;
