@@ -90,7 +90,11 @@ fn config_problems_name_file_line_key_and_remedy() {
         ),
         (
             swap("exclude =", "banana ="),
-            &["/conf/agent.toml:19:", "`banana`", "kind, name, path, keys, include, exclude"],
+            &[
+                "/conf/agent.toml:19:",
+                "`banana`",
+                "kind, name, interval, path, keys, include, exclude",
+            ],
         ),
         (swap("cluster = \"prod-eu\"\n", ""), &["`cluster`"]),
         (swap("\"prod-eu\"", "\"Prod EU\""), &["cluster: \"Prod EU\""]),

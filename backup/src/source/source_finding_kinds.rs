@@ -105,8 +105,8 @@ proto_types::finding_kinds! {
         "if this was not intended, add the source back to agent.toml. If you removed or renamed \
          it on purpose, run `strongroom finding clear`. Clearing the finding allows that backup \
          to be pruned";
-    /// A source now points to a different cluster, for example because its kubeconfig's current context
-    /// changed, or because Vault was initialized again. New backups contain the new cluster. The last
+    /// A source now points to a different cluster. For example, its kubeconfig's current context
+    /// changed, or Vault was initialized again. New backups contain the new cluster. The last
     /// backup of the original cluster is protected from pruning while this finding is active.
     OTHER_CLUSTER = "source-other-cluster", Critical, Either,
         "point agent.toml at the right cluster. If you use a kubeconfig, set `context`; without \

@@ -345,6 +345,8 @@ fn tidy_source_kinds_stay_in_their_modules() {
         "cli/src/commands/backup_sources/consul.rs",
         // Recognizes the files that servers write.
         "client/src/backup/formats/server_file.rs",
+        // The names of the embedded pages.
+        "ui/src/runbooks.rs",
         // Item display, and the example config.
         "backup/src/inspect.rs",
         "cli/src/dev/",

@@ -501,7 +501,7 @@ mod tests {
     use super::*;
 
     /// The flags that the restore form of the UI does not set, grouped by the reason.
-    const NOT_IN_THE_UI: [&str; 5] = [
+    const NOT_IN_THE_UI: [&str; 6] = [
         // The UI passes a backup ID and its own kubeconfig, and always previews.
         "cluster at allow-gap backup kubeconfig dry-run diff",
         // It reads backups only from the coordinators.
@@ -514,6 +514,8 @@ mod tests {
          neuvector-secret neuvector-key-file neuvector-password-file",
         // or a server that would receive the user's credentials.
         "vault-address app-binding consul-address neuvector-address",
+        // The nodes that need it must be named by address.
+        "vault-version",
     ];
 
     #[test]
