@@ -154,7 +154,7 @@ fn describe(view: &ChangesView, lines: &DiffOutputArgs, flags: &[String]) -> Str
     let late = Vec::from_iter(late.collect::<BTreeSet<_>>()).join(", ");
     if !late.is_empty() {
         let message =
-            "changes in these sources appear only after the next scheduled or manual backup";
+            "these sources are not watched, so a change appears once the agent next reads them";
         text.push_str(&format!("{message}: {}\n", plain(&late)));
     }
     let gaps =

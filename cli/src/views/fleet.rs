@@ -92,19 +92,23 @@ fn rpo_cell(status: &ClusterStatusView, now: LogTime) -> String {
     }
 }
 
-/// Formats the age of the newest backup, and that of the oldest source if it is older.
+/// Formats the age of the newest backup, and those of the older sources, oldest first.
 fn age_cell(status: &ClusterStatusView, committed: LogTime, now: LogTime) -> String {
     let age = datetime::age(committed, now);
-    let Some(oldest) = &status.oldest_source else { return age };
-    let read = LogTime::from_millis(oldest.last_complete_ms);
-    let source_age = match oldest.last_complete {
-        Some(_) => datetime::age(read, now),
-        None => "never".to_owned(),
-    };
-    match committed.millis_since(read) > SOURCE_LAG_MILLIS && source_age != age {
-        true => format!("{age} ({}: {source_age})", oldest.source),
-        false => age,
+    let mut sources = Vec::from_iter(status.cluster.protection.iter().flat_map(|it| &it.sources));
+    sources.sort_by_key(|it| it.last_complete_ms);
+    let mut older = Vec::from_iter(sources.iter().filter_map(|it| {
+        let read = LogTime::from_millis(it.last_complete_ms);
+        let own =
+            it.last_complete.as_ref().map_or("never".to_owned(), |_| datetime::age(read, now));
+        (committed.millis_since(read) > SOURCE_LAG_MILLIS && own != age)
+            .then(|| format!("{}: {own}", it.source))
+    }));
+    if older.len() > 2 && !is_wide() {
+        let more = older.split_off(2).len();
+        older.push(format!("+{more}"));
     }
+    if older.is_empty() { age } else { format!("{age} ({})", older.join(", ")) }
 }
 
 /// Renders [`StatusView`] as text.
@@ -429,13 +433,15 @@ mod tests {
     #[test]
     fn the_age_names_a_source_that_is_older_than_the_backup() {
         const COMMITTED_MS: u64 = 100_000_000;
-        for (vault_ms, expected) in [
-            (COMMITTED_MS, "12s"),
-            (COMMITTED_MS - 5_000, "12s"),
-            (COMMITTED_MS - 11 * 3_600_000, "12s (vault: 11h)"),
-            (0, "12s (vault: never)"),
+        const OLD_MS: u64 = COMMITTED_MS - 11 * 3_600_000;
+        for ([app_ms, consul_ms, vault_ms], expected) in [
+            ([COMMITTED_MS; 3], "12s"),
+            ([COMMITTED_MS, COMMITTED_MS, COMMITTED_MS - 5_000], "12s"),
+            ([COMMITTED_MS, COMMITTED_MS, OLD_MS], "12s (vault: 11h)"),
+            ([COMMITTED_MS, OLD_MS, OLD_MS], "12s (consul: 11h, vault: 11h)"),
+            ([OLD_MS, OLD_MS, 0], "12s (vault: never, app: 11h, +1)"),
         ] {
-            let sources = [("kubernetes", COMMITTED_MS), ("vault", vault_ms)];
+            let sources = [("app", app_ms), ("consul", consul_ms), ("vault", vault_ms)];
             let sources = sources.map(|(source, last_complete_ms)| v1::SourceFreshness {
                 source: source.to_owned(),
                 last_complete_ms,

@@ -194,7 +194,7 @@ pub struct ClusterChangesView {
     /// `proven` or `unproven`, if the backup was decrypted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub origin: Option<&'static str>,
-    /// Sources that only scheduled and manual backups read, so that their changes appear late.
+    /// Sources that are not watched, so that their changes appear late.
     pub late_sources: Vec<String>,
     /// Notes about missing information.
     pub notes: Vec<String>,
