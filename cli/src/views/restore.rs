@@ -406,8 +406,12 @@ fn report_lines(
         0 => String::new(),
         deleted => format!("{} deleted, ", count(deleted, "item")),
     };
+    let is_untouched =
+        |it: &ItemReport| matches!(it.outcome, ItemOutcome::Failed | ItemOutcome::Skipped);
+    let is_failure = bad > 0 && report.compared == 0 && report.items.iter().all(is_untouched);
+    let verb = if is_failure { "could not restore" } else { "restored" };
     let mut text = format!(
-        "restored {} to {}: {} written, {deleted}{} compared{}{ages}\n",
+        "{verb} {} to {}: {} written, {deleted}{} compared{}{ages}\n",
         plain(backup),
         plain(to),
         ByteCount::new(report.bytes_written),

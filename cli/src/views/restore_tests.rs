@@ -45,6 +45,19 @@ fn equal_is_reported_only_for_compared_items() {
 }
 
 #[test]
+fn a_run_whose_items_all_failed_is_not_called_restored() {
+    for (other, compared, start) in [
+        (ItemOutcome::Skipped, 0, "could not restore a@1"),
+        (ItemOutcome::Created, 1, "restored a@1"),
+    ] {
+        let items = [ItemOutcome::Failed, other].map(|it| ItemReport::new("x", it, "")).into();
+        let report = TargetReport { items, compared, ..TargetReport::default() };
+        let text = report_lines(("a@1", ""), "b", &report, 0, 0);
+        assert!(text.starts_with(start), "{text}");
+    }
+}
+
+#[test]
 fn a_plan_lists_attribute_changes() {
     let changes = ["mode 0755 -> 0700".to_owned(), "extended attribute user.\n is set".to_owned()];
     for (action, reason, changes, expected) in [

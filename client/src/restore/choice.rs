@@ -1,7 +1,7 @@
 //! The commands that a restore offers when the user has to choose, or when it finds nothing.
 
+use backup::items::records::needs_full_restore;
 use backup::store::BackupInfo;
-
 use backup::timeline::{Event, Timeline};
 
 use super::{DeletionWindow, RestoreContext, When};
@@ -76,8 +76,9 @@ impl RestoreContext<'_> {
         )
     }
 
-    /// Offers to reverse each event, within the user's selection. Events whose items have no usable version
-    /// are left out. With `names_items`, the command names a single item, which is consent to restore it.
+    /// Offers to reverse each event, within the user's selection. Events whose items have no usable version,
+    /// or all need a full restore, are left out. With `names_items`, the command names a single item, which is
+    /// consent to restore it.
     pub(super) fn event_choices(
         &self,
         timeline: &Timeline,
@@ -118,6 +119,10 @@ impl RestoreContext<'_> {
             }
             Some(Choice::new(ChoiceReason::Deletion, before, &description, command))
         };
-        events.iter().filter_map(choice).collect()
+        events
+            .iter()
+            .filter(|it| !it.items().into_iter().all(needs_full_restore))
+            .filter_map(choice)
+            .collect()
     }
 }

@@ -34,7 +34,8 @@ pub use forwarding::PortForwarding;
 pub use key_file::{KeyFileError, read_keys};
 pub use rbac::rbac_objects;
 pub use records::{
-    RestorableVersion, is_identity, is_undecrypted, last_version, version_to_restore,
+    RestorableVersion, full_restore_guide, is_identity, is_undecrypted, last_version,
+    version_to_restore,
 };
 pub use seal::SealAccess;
 pub use server_file::source_of_snapshot;

@@ -142,8 +142,12 @@ async fn vault_disabled_mount_is_reported_with_a_preview() {
     back_up(&agent).await;
     assert_findings(&agent, &[]).await;
     let deleted = ["restore", &agent.cluster, "--to-vault", "--deleted", "--since", "1h"];
-    let parts = ["transit/keys/pay", "only a full restore of"];
-    run_with_kek(&agent, &deleted).await.assert_refused("a key", Code::Partial, &parts);
+    let parts = ["transit/keys/pay", "only a full restore of", "#recover-one-transit-key"];
+    for words in [&deleted[..], &deleted[..4]] {
+        let refused = run_with_kek(&agent, words).await;
+        refused.assert_refused("a key", Code::Partial, &parts);
+        assert!(!refused.stderr.contains("--include"), "{}", refused.stderr);
+    }
 
     vault.call("DELETE", "sys/mounts/old", Value::Null).await;
     vault.call("POST", "sys/mounts/old", json!({"type": "transit"})).await;

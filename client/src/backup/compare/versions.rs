@@ -16,7 +16,7 @@ use source_vault::{RestorableVersion, version_to_restore};
 
 use super::undecrypted::UndecryptedBackups;
 use crate::backup::deletions::{event_args, item_flags};
-use crate::backup::items::targets::target_args;
+use crate::backup::items::targets::{full_restore_guide, target_args};
 
 /// Returns the filter for a timeline of the `wanted` items. A deletion begins when a namespace or CRD terminates.
 pub(super) fn tracked(wanted: &HistoryItemFilter) -> HistoryItemFilter {
@@ -131,9 +131,9 @@ pub(super) fn restorable_index(
             return (None, Some(format!("{cause}: {reason}")));
         }
     };
-    if backup::items::records::needs_full_restore(version_run.item) {
+    if let Some(guide) = full_restore_guide(version_run.item) {
         let id = timeline.backups[place].info.id();
-        return (None, Some(format!("only a full restore of {id} returns it")));
+        return (None, Some(format!("only a full restore of {id} returns it; see {guide}")));
     }
     if version_to_restore(version_run.item) == RestorableVersion::Nothing {
         return (None, Some("all of its versions are destroyed".to_owned()));

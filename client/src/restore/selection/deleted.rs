@@ -1,7 +1,7 @@
 //! Decides from a cluster's history which items `--deleted` and `--loss` restore, and in which
 //! versions. Whatever a user might expect and does not get is named.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use backup::history::UnreadBackups;
 use backup::text::escape::plain;
@@ -16,10 +16,11 @@ use super::deletion_caveats::{DeletionCaveat, DeletionsView};
 use super::history::{self, needs_decrypted};
 use super::loss::RecordedLoss;
 use crate::backup::compare::undecrypted::UndecryptedBackups;
+use crate::backup::deletions::titles;
 use crate::backup::items::filter::path_of;
 use crate::backup::items::targets::{
-    defined_namespace, has_cluster, is_replaced, is_spread, object_name, rule_key, target_of,
-    usual_target_flag, vault_storage_folder,
+    defined_namespace, full_restore_guide, has_cluster, is_replaced, is_spread, object_name,
+    rule_key, target_of, usual_target_flag, vault_storage_folder,
 };
 use crate::backup::readings::{self, SourceAge};
 use crate::backup::{BackupLocation, UnreadView};
@@ -222,7 +223,15 @@ impl<'a> History<'a> {
         let mut choices = self.context.event_choices(self.timeline, events, true);
         let omitted = choices.drain(choices.len().min(OFFERED_MAX)..).count();
         let all = Vec::from_iter(events.iter().flat_map(|it| it.versions.iter().cloned()));
+        let mut full_only = BTreeMap::<_, Vec<&Item>>::new();
+        for it in &all {
+            if let (Some(places), Some(guide)) = (&it.places, full_restore_guide(it.item)) {
+                full_only.entry((*places.start(), guide)).or_default().push(it.item);
+            }
+        }
+        let is_impossible = choices.is_empty() && !full_only.is_empty();
         if events.len() > 1
+            && !is_impossible
             && all.iter().all(|it| target_of(&self.context.request.targets, it.item).is_some())
         {
             let command =
@@ -236,7 +245,19 @@ impl<'a> History<'a> {
             0 => problem.to_owned(),
             _ => format!("{problem}. To list {omitted} earlier ones, pass --until TIME"),
         };
-        Error::choice_needed(&format!("{problem}. {}", self.horizon()), choices)
+        let error = match is_impossible {
+            true => Error::new(
+                Code::Partial,
+                format!("the deleted items need a full restore. {}", self.horizon()),
+            ),
+            false => Error::choice_needed(&format!("{problem}. {}", self.horizon()), choices),
+        };
+        full_only.into_iter().take(OFFERED_MAX).fold(error, |error, ((place, guide), items)| {
+            let (id, items) = (self.timeline.backups[place].info.id(), titles(items));
+            error.and_command(&plain(&format!(
+                "only a full restore of {id} returns {items}; see {guide}"
+            )))
+        })
     }
 
     /// Says until when deletions are known.

@@ -235,6 +235,14 @@ pub(super) fn all(catalog: &VaultCatalog) -> impl Iterator<Item = (&str, Snapsho
         .chain(catalog.damaged.iter().map(damage_record))
 }
 
+/// Returns the manual's procedure for an entry that needs a full restore, given its description.
+pub fn full_restore_guide(description: &str) -> &'static str {
+    match description.ends_with("transit entry") {
+        true => "docs/vault.md#recover-one-transit-key",
+        false => "docs/vault.md#items-that-need-a-full-restore",
+    }
+}
+
 /// Returns the records of the entries that only a full restore can write. A key's value is its ID.
 pub(super) fn configured(
     catalog: &VaultCatalog,

@@ -47,14 +47,16 @@ pub(super) fn refused_lines(
     let (is_chosen, selector) = (source.path_filter(), source.selector());
     let named = catalog.mounts.iter().map(|mount| (mount, patterns_below(source, &mount.path)));
     let named = Vec::from_iter(named.filter(|(_, patterns)| !patterns.is_empty()));
-    let paths = catalog.configured.entries().map(|(path, _)| path).filter(|path| {
+    let entries = catalog.configured.entries().filter(|(path, _)| {
         is_chosen(path.as_bytes())
             && (named.iter().any(|(mount, _)| path.starts_with(&mount.path))
                 || !patterns_below(source, path).is_empty())
     });
     let reason =
         format!("only a full restore of {selector} returns it, into this or a spare Vault");
-    let mut lines = Vec::from_iter(paths.map(|path| refuse(path, &reason)));
+    let mut lines = Vec::from_iter(entries.map(|(path, item)| {
+        refuse(path, &format!("{reason}; see {}", records::full_restore_guide(&item.description)))
+    }));
     // The snapshot may have entries that are not listed, such as issued certificates.
     for (mount, patterns) in &named {
         for pattern in patterns.iter().filter(|it| !it.is_empty() && mount.needs_full_restore(it)) {

@@ -228,8 +228,9 @@ async fn plan_keys<'p>(
     let keys: Vec<Option<PlannedConsulKey>> =
         stream::iter(chosen).map(look).buffered(MAX_CONCURRENT_REQUESTS).try_collect().await?;
     let reason = format!(
-        "only a full restore of {} returns it, into this or a spare Consul",
-        source.selector()
+        "only a full restore of {} returns it, into this or a spare Consul; see {}",
+        source.selector(),
+        crate::consul::FULL_RESTORE_GUIDE
     );
     let refused = objects.iter().map(|path| {
         let line = ServerPlanEntry::new(path, "entry", RestoreAction::Refused, &reason)
