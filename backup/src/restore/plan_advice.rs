@@ -43,10 +43,11 @@ impl RestorePlan<'_> {
         self.parts().filter_map(|part| part.precaution()).collect()
     }
 
-    /// `failed` has one entry for each part. Without `fails`, those items are only skipped.
-    fn advice(&self, failed: &[FailedItems], fails: bool) -> Advice {
+    /// `failed` has one entry for each part. With `offers_rest`, the advice offers to leave them out.
+    fn advice(&self, failed: &[FailedItems], offers_rest: bool) -> Advice {
         let items = failed.iter().flatten().map(|(path, failure)| (path.as_str(), failure));
-        let rest = (fails && failed.iter().any(|it| !it.is_empty())).then(|| self.rest(failed));
+        let rest =
+            (offers_rest && failed.iter().any(|it| !it.is_empty())).then(|| self.rest(failed));
         Advice::of_items(Operation::Restore, items, rest.flatten()).after(self.precautions())
     }
 
@@ -93,7 +94,11 @@ impl RestoreOutcome<'_> {
             });
         let fails = !matches!(self.verdict, RestoreVerdict::Restored | RestoreVerdict::Previewed)
             || self.plan.predicted_failures() > 0;
-        self.plan.advice(&Vec::from_iter(failed), fails)
+        let failed: Vec<FailedItems> = failed.collect();
+        // An unrestorable item holds nothing back, so a run has restored everything else already.
+        let is_finished = matches!(self.verdict, RestoreVerdict::ItemsFailed { .. })
+            && failed.iter().flatten().all(|(_, it)| it.reason == FailureReason::Unrestorable);
+        self.plan.advice(&failed, fails && !is_finished)
     }
 }
 

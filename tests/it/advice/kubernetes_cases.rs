@@ -94,7 +94,8 @@ pub(super) const CHOICES: &[Case] = &[
         accident: r#"k delete pvc data; make "$(claim data ReadWriteMany)""#,
         command: "restore -n $NS --on-conflict overwrite",
         reasons: &[Unrestorable],
-        alternatives: 1,
+        alternatives: 0,
+        ending: Ending::Statement,
         ..CASE
     },
     Case {

@@ -66,6 +66,9 @@ async fn vault_full_restore_plan_lists_every_change() {
     let mixed = ["--include", "transit/keys/pay", "--include", "secret/first", "--dry-run"];
     let totals = plan("keyed", &mixed).await["totals"].take();
     assert_eq!([&totals["refused"], &totals["unchanged"]], [1, 1]);
+    let partial = run("keyed", &mixed[..4]).await;
+    partial.assert_refused("a key and a secret", Code::Partial, &["cannot be restored"]);
+    assert!(!partial.stderr.contains("everything else"), "{}", partial.stderr);
 
     // An empty mount has no entries, but is still a difference.
     post("sys/mounts/ssh", json!({"type": "ssh"})).await;
