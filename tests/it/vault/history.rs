@@ -73,6 +73,7 @@ async fn vault_undecrypted_backups_show_no_deletion_and_allow_no_guess() {
     let changes_of = async |path: &str| {
         let output = run_with_kek(&agent, &["history", path, "--cluster", cluster]).await.success();
         assert!(output.stdout.contains(&cause), "{output:#?}");
+        assert!(output.stdout.contains(&format!("vault list {undecrypted_id}")), "{output:#?}");
         let states = output.json()["items"][0]["states"].take();
         Vec::from_iter(states.as_array().expect("a list").iter().map(|it| it["change"].to_string()))
     };
@@ -101,7 +102,8 @@ async fn vault_undecrypted_backups_show_no_deletion_and_allow_no_guess() {
         refused.assert_refused(path, code, &[&cause, &format!("--backup {undecrypted_id}")]);
     }
     let window = [&words[..], &["--deleted", "--since", "1h"]].concat();
-    run_with_kek(&agent, &window).await.assert_refused("a window", Code::Partial, &[&cause]);
+    let partial = run_with_kek(&agent, &window).await;
+    partial.assert_refused("a window", Code::Partial, &[&cause, "no search covers that backup"]);
     assert_eq!(vault.get("secret/later").await["is"], "old");
     assert_eq!(vault.get("secret/soft").await["is"], "last");
     assert_eq!(vault.get("secret/app/db").await, Value::Null);
