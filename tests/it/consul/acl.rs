@@ -10,7 +10,7 @@ use tests::servers::http_helpers;
 use tests::{Agent, SharedFleet, text};
 
 use crate::vault::backup::{
-    assert_findings, back_up, back_up_complete, enroll_agent, restore, undo,
+    assert_findings, back_up, back_up_complete, enroll_agent, restore, run_with_kek, undo,
 };
 
 const OVERWRITE: [&str; 3] = ["--to-consul", "--on-conflict", "overwrite"];
@@ -89,7 +89,9 @@ async fn consul_full_restore_keeps_auth_methods_and_warns_of_deleted_tokens() {
     let dry_run = [&OVERWRITE[..], &["--dry-run"]].concat();
     assert_eq!(restore(&agent, backup, &dry_run).await.success().json()["totals"]["unchanged"], 1);
     let one = restore(&agent, backup, &["--to-consul", "--include", "acl/policy/backup"]).await;
-    one.assert_refused("a policy", Code::Partial, &["only a full restore"]);
+    one.assert_refused("a policy", Code::Partial, &["only a full restore", "docs/consul.md"]);
+    let get = run_with_kek(&agent, &["consul", "get", &agent.cluster, "acl/policy/backup"]).await;
+    get.assert_refused("printing a policy", Code::NothingMatches, &["only KV keys"]);
 
     let methods =
         async || consul.call("GET", "acl/auth-methods", "").await.as_array().map(Vec::len);

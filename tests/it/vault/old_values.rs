@@ -19,7 +19,8 @@ async fn vault_get_reads_a_backup_and_is_audited() {
     assert!(listed["backup"] == *old && listed["read"].is_string(), "{listed}");
     assert_eq!(listed["secrets"][0]["current_version"], 1);
     let absent = run_with_kek(&agent, &["vault", "get", &old, "secret/absent"]).await;
-    absent.assert_refused("an absent secret", Code::NothingMatches, &["secret/absent"]);
+    let parts = ["secret/absent", "strongroom vault list", &old];
+    absent.assert_refused("an absent secret", Code::NothingMatches, &parts);
     let other = run_with_kek(&agent, &["vault", "list", &old, "--source", "other"]).await;
     other.assert_refused("an absent source", Code::NothingMatches, &["no Vault snapshot"]);
     assert_eq!(reveals(&agent).await, 0);

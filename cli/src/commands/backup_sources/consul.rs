@@ -8,11 +8,12 @@ use backup::text::escape::plain;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use clap::{Args, Subcommand};
-use client::backup::formats::archive::{self, flaw_to_error, is_within};
+use client::backup::formats::archive::{self, flaw_to_error, is_within, list_command};
 use client::backup::formats::backed_up_snapshot::{BackedUpSnapshot, SnapshotReading};
 use client::{Error, Result};
 use proto_types::{ByteCount, Code};
 use serde::Serialize;
+use source_vault::consul::FULL_RESTORE_GUIDE;
 use vault_format::consul::{ConsulSnapshotKvEntry, type_name};
 use vault_format::{Product, Snapshot};
 
@@ -134,24 +135,24 @@ pub(crate) async fn run(verb: ConsulCommand, context: &Context) -> Result<()> {
     }
 }
 
-fn key_not_found(name: &str) -> Error {
+fn key_not_found(selected: &SnapshotArgs, name: &str) -> Error {
     Error::new(Code::NothingMatches, format!("key {name} not found in the snapshot"))
-        .with_remedy("run `strongroom consul list FILE` to list the keys")
+        .with_remedy(format!("run `{}` to list the keys", list_command("consul", &selected.file)))
 }
 
-/// Calls `see` with each key of the selected file or backup, and returns the backup.
+/// Calls `see` with each key of the selected file or backup, and returns the snapshot and the backup.
 async fn for_each_key(
     selected: &SnapshotArgs,
     see: &mut dyn FnMut(ConsulSnapshotKvEntry),
     context: &Context,
-) -> Result<Option<BackedUpSnapshot>> {
+) -> Result<(Snapshot, Option<BackedUpSnapshot>)> {
     let backup = selected.read_backup(Product::Consul, context).await?;
     let snapshot = match &backup {
         Some(backup) => backup.snapshot.clone(),
         None => archive::open(&selected.file)?,
     };
     snapshot.consul(see).map_err(flaw_to_error(&selected.file))?;
-    Ok(backup)
+    Ok((snapshot, backup))
 }
 
 async fn list(selected: &SnapshotArgs, folder: &str, context: &Context) -> Result<()> {
@@ -159,9 +160,9 @@ async fn list(selected: &SnapshotArgs, folder: &str, context: &Context) -> Resul
     let mut see = |key: ConsulSnapshotKvEntry| {
         keys.extend(is_within(&key.name, folder).then(|| KeyView::of(&key)))
     };
-    let backup = for_each_key(selected, &mut see, context).await?;
+    let (_, backup) = for_each_key(selected, &mut see, context).await?;
     if keys.is_empty() && !folder.trim_matches('/').is_empty() {
-        return Err(key_not_found(folder));
+        return Err(key_not_found(selected, folder));
     }
     keys.sort_by(|a, b| a.key.cmp(&b.key));
     let reading = backup.as_ref().map(|backup| &backup.reading);
@@ -180,8 +181,13 @@ async fn get(selected: &SnapshotArgs, name: &str, context: &Context) -> Result<(
     let mut see = |key: ConsulSnapshotKvEntry| {
         found = Some(key).filter(|key| key.name == name.as_bytes()).or(found.take())
     };
-    let backup = for_each_key(selected, &mut see, context).await?;
-    let key = found.ok_or_else(|| key_not_found(name))?;
+    let (snapshot, backup) = for_each_key(selected, &mut see, context).await?;
+    if found.is_none() && snapshot.consul_objects().is_ok_and(|it| it.contains_key(name)) {
+        let message = format!("{name} is in the snapshot, but only KV keys can be printed");
+        let remedy = format!("to read it, restore into a spare Consul; see {FULL_RESTORE_GUIDE}");
+        return Err(Error::new(Code::NothingMatches, plain(&message)).with_remedy(remedy));
+    }
+    let key = found.ok_or_else(|| key_not_found(selected, name))?;
     if let Some(backup) = &backup {
         backup.record_reveal().await?;
     }

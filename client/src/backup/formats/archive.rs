@@ -7,6 +7,12 @@ use vault_format::{ArchiveError, Snapshot};
 
 use crate::{Error, Result};
 
+/// Returns the command that lists `snapshot`, which is the file or backup that the user passed.
+pub fn list_command(product: &str, snapshot: &Path) -> String {
+    let snapshot = proto_types::shell::quoted(&snapshot.to_string_lossy());
+    escape::plain(&format!("strongroom {product} list {snapshot}"))
+}
+
 /// Returns a function that converts a flaw in the file at `path` into an error.
 pub fn flaw_to_error(path: &Path) -> impl Fn(ArchiveError) -> Error {
     move |flaw| {

@@ -12,7 +12,7 @@ use vault_format::vault::{
     field_changes,
 };
 
-use crate::backup::formats::archive::{flaw_to_error, is_within};
+use crate::backup::formats::archive::{flaw_to_error, is_within, list_command};
 use crate::{Error, Result};
 
 /// The differences between two Vault snapshots.
@@ -61,7 +61,7 @@ pub fn diff(
     let sealed_in =
         |path: &str| catalogs.into_iter().find(|of| of.sealed_namespace_of(path).is_some());
     if let Some(catalog) = sealed_in(folder) {
-        return Err(not_found_error(catalog, folder));
+        return Err(not_found_error(catalog, new_file, folder));
     }
     let is_selected = |path: &&str| is_within(path.as_bytes(), folder) && sealed_in(path).is_none();
     let all: BTreeSet<&str> = catalogs
@@ -75,7 +75,7 @@ pub fn diff(
     let items: BTreeSet<&str> = items.map(String::as_str).filter(is_selected).collect();
     if all.is_empty() && items.is_empty() && !mounts.any(|mount| is_selected(&mount.path.as_str()))
     {
-        return Err(not_found_error(&new.catalog, folder));
+        return Err(not_found_error(&new.catalog, new_file, folder));
     }
     let differs = |path: &&str| {
         let [was, is] =
@@ -115,7 +115,7 @@ fn diff_config_item(path: &str, catalogs: [&VaultCatalog; 2]) -> Option<ConfigIt
 }
 
 /// Returns a not-found error for `path`, with a hint about the contents of the snapshot.
-pub fn not_found_error(catalog: &VaultCatalog, path: &str) -> Error {
+pub fn not_found_error(catalog: &VaultCatalog, snapshot: &Path, path: &str) -> Error {
     if let Some(namespace) = catalog.sealed_namespace_of(path) {
         let message = format!("cannot read {path}: the namespace {namespace} is sealed");
         return Error::new(Code::KeyMissing, plain(&message))
@@ -124,17 +124,15 @@ pub fn not_found_error(catalog: &VaultCatalog, path: &str) -> Error {
     let mount = catalog.mounts.iter().find(|mount| format!("{path}/").starts_with(&mount.path));
     let readable = catalog.mounts.iter().filter(|mount| mount.kv_version.is_some());
     let readable: Vec<&str> = readable.map(|mount| mount.path.as_str()).collect();
+    let list = list_command("vault", snapshot);
     let remedy = match mount {
         Some(mount) if mount.kv_version.is_none() => format!(
             "{} is a mount of type {}, and only KV secrets, ACL policies, auth method roles, \
-             entities and groups can be read from a snapshot; `strongroom vault list FILE` lists \
+             entities and groups can be read from a snapshot; `{list}` lists \
              them. To read other data, restore the snapshot into a spare Vault that cannot reach your databases or clouds",
             mount.path, mount.engine
         ),
-        Some(mount) => format!(
-            "run `strongroom vault list FILE {}` to list the secrets in this mount",
-            mount.path
-        ),
+        Some(mount) => format!("run `{list} {}` to list the secrets in this mount", mount.path),
         None if readable.is_empty() => "the snapshot has no KV mounts".to_owned(),
         None => format!("start the path with a KV mount: {}", readable.join(", ")),
     };

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use backup::text::escape::plain;
 use clap::Args;
-use client::backup::formats::archive::{flaw_to_error, is_within};
+use client::backup::formats::archive::{flaw_to_error, is_within, list_command};
 use client::backup::formats::vault::not_found_error;
 use client::{Error, Result, datetime};
 use proto_types::{Code, LogTime};
@@ -55,8 +55,8 @@ pub(super) async fn run(arguments: &GetArgs, context: &Context) -> Result<()> {
     if let Some(item) = catalog.config_items.get(&path) {
         return show_config_item(&path, item, arguments, context);
     }
-    let secrets =
-        opened.secrets([path.as_str()]).map_err(flaw_to_error(&arguments.snapshot.file))?;
+    let file = &arguments.snapshot.file;
+    let secrets = opened.secrets([path.as_str()]).map_err(flaw_to_error(file))?;
     let Some(secret) = secrets.get(&path) else {
         let is_folder = catalog
             .secrets
@@ -64,9 +64,13 @@ pub(super) async fn run(arguments: &GetArgs, context: &Context) -> Result<()> {
             .chain(catalog.config_items.keys())
             .any(|name| is_within(name.as_bytes(), &path));
         let folder = Error::new(Code::NothingMatches, format!("{path} is a folder, not a secret"));
-        let folder =
-            folder.with_remedy("run `strongroom vault list FILE PATH` to list its secrets");
-        return Err(if is_folder { folder } else { not_found_error(catalog, &path) });
+        let list = format!(
+            "{} {}",
+            list_command("vault", file),
+            plain(&proto_types::shell::quoted(&path))
+        );
+        let folder = folder.with_remedy(format!("run `{list}` to list its secrets"));
+        return Err(if is_folder { folder } else { not_found_error(catalog, file, &path) });
     };
     let (version, data) = select_version(&path, secret, arguments.version)?;
     if version.state == KvVersionState::Deleted {

@@ -129,7 +129,7 @@ pub(super) async fn run(arguments: &ListArgs, context: &Context) -> Result<()> {
             .collect(),
     };
     if view.mounts.is_empty() && view.secrets.is_empty() && view.config_items.is_empty() {
-        return Err(not_found_error(catalog, &path));
+        return Err(not_found_error(catalog, &arguments.snapshot.file, &path));
     }
     if catalog.unopened > 0 {
         context.screen.warn("sealed namespaces are not listed: pass their unseal keys with --keys");
