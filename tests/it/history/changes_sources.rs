@@ -141,6 +141,7 @@ async fn vault_changes_name_fields_and_suggest_working_restore() {
     assert_eq!(changes["clusters"][0]["late_sources"], json!(["vault"]));
     let output = combined_output(&agent, [first, last]).await;
     assert!(!output.contains("hunter") && !output.contains(&vault.keys[0]));
+    assert!(output.contains("once the agent next reads them: vault"), "{output}");
 
     let safety = fleet.scratch("safety");
     let command = states[0]["command"].as_str().expect("a command").split(' ').skip(1);

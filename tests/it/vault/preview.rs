@@ -149,7 +149,7 @@ async fn vault_disabled_mount_is_reported_with_a_preview() {
     for words in [&deleted[..], &deleted[..4]] {
         let refused = run_with_kek(&agent, words).await;
         refused.assert_refused("a key", Code::Partial, &parts);
-        assert!(!refused.stderr.contains("--include"), "{}", refused.stderr);
+        assert!(!refused.stderr.contains("--until"), "{}", refused.stderr);
     }
 
     vault.call("DELETE", "sys/mounts/old", Value::Null).await;
