@@ -85,6 +85,11 @@ pub(crate) fn has_failed(source_issues: &SourceIssueCounts, source: &str) -> boo
     source_issues.keys().any(|(of, issue)| of == source && issue.extent() == IssueScope::Failure)
 }
 
+/// Returns whether another finding replaces this issue's: a source that is known to be unusable has answered.
+fn is_explained(source_issues: &SourceIssueCounts, source: &str, issue: SourceIssue) -> bool {
+    issue == SourceIssue::UNREACHABLE && has_failed(source_issues, source)
+}
+
 /// Returns whether a backup read the source, rather than carrying it over from the previous backup.
 pub(crate) fn was_read(state: &Completeness) -> bool {
     !matches!(state, Completeness::Failed(reason) if reason.starts_with(OUT_OF_REACH))
@@ -136,7 +141,8 @@ pub(crate) fn report(
     let mut cleared = Vec::new();
     for source in sources {
         for issue in sources::all_issues() {
-            match source_issues.get(&(source.clone(), issue)) {
+            let count = source_issues.get(&(source.clone(), issue));
+            match count.filter(|_| !is_explained(source_issues, source, issue)) {
                 Some(count) => {
                     raised.push(raise(issue.details().finding, source, message(issue, *count)))
                 }
@@ -154,7 +160,8 @@ pub(crate) fn report(
 pub(crate) fn critical_conditions(source_issues: &SourceIssueCounts) -> Vec<v1::Finding> {
     let findings = source_issues.iter().filter_map(|((source, issue), count)| {
         let kind = issue.details().finding;
-        (kind.severity == Severity::Critical && kind.end == FindingEnd::ByItself)
+        let is_lasting = kind.severity == Severity::Critical && kind.end == FindingEnd::ByItself;
+        (is_lasting && !is_explained(source_issues, source, *issue))
             .then(|| raise(kind, source, message(*issue, *count)))
     });
     findings.collect()

@@ -52,7 +52,7 @@ impl SourceIssue {
     /// The source cannot be read at all.
     pub const UNREACHABLE: Self = Self::of_source(&IssueDetails {
         finding: &finding::OUT_OF_REACH,
-        messages: ["the source is unreachable: backups keep its data from the last successful read";
+        messages: ["the source cannot be read: backups keep its data from the last successful read";
             2],
         incomplete_reason: None,
         still_exists: true,

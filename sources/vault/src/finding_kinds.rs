@@ -9,6 +9,10 @@ proto_types::finding_kinds! {
          unseal key Secret, or in the file that `keys_file` in agent.toml names. \
          To test keys against a snapshot, run `strongroom vault verify FILE --keys FILE`. The agent's log \
          identifies the set of unseal keys that the snapshot needs";
+    /// Vault's cluster ID has changed, and the agent's token or unseal keys no longer work.
+    REPLACED = "source-vault-replaced", Critical, ByItself,
+        "if Vault lost its data, keep the agent's token and keys, and follow docs/vault.md#restore-a-lost-vault. \
+         If you have already restored or replaced Vault, give the agent the token and keys that are valid now";
     /// The unseal keys are correct, but part of the Vault snapshot cannot be decrypted, so Vault's
     /// storage is damaged. The backup is marked as failed, but it has the snapshot and the keys, and
     /// its intact entries can be restored.

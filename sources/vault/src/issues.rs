@@ -10,6 +10,11 @@ pub(super) const KEYS_WRONG: SourceIssue = SourceIssue::failure(&IssueDetails::o
     "the unseal keys do not decrypt the latest snapshot",
     Some("the unseal keys do not decrypt the snapshot"),
 ));
+pub(super) const REPLACED: SourceIssue = SourceIssue::failure(&IssueDetails::of_source(
+    &finding::REPLACED,
+    "Vault has another cluster ID than the one that the agent's token or unseal keys belong to",
+    KEYS_WRONG.details().incomplete_reason,
+));
 pub(super) const DAMAGED: SourceIssue = SourceIssue::failure(&IssueDetails::of_source(
     &finding::DAMAGED,
     "the unseal keys are correct, but part of the latest snapshot cannot be decrypted",
@@ -92,10 +97,11 @@ pub(super) const WIPE_OUT: SourceIssue = SourceIssue::of_source(&IssueDetails::o
     None,
 ));
 
-pub(super) const ALL: [SourceIssue; 16] = [
+pub(super) const ALL: [SourceIssue; 17] = [
     NAMESPACE_KEYS_WRONG,
     CANNOT_RESTART,
     KEYS_WRONG,
+    REPLACED,
     DAMAGED,
     ROOT_TOKEN_REVOKED,
     ROOT_TOKEN_LOST,

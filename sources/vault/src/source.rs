@@ -4,6 +4,7 @@
 use std::time::{Duration, Instant};
 
 use backup::source::{SourceError, SourceIssue, SourceOpenContext};
+use proto_types::Code;
 use source_http::{
     KEYS, ServerEndpoint, ServerError, SnapshotAttemptError, SnapshotOrigin, SnapshotRetryPolicy,
     SnapshotSource, TOKEN, Token, blocking, read_token,
@@ -25,6 +26,8 @@ use super::{VaultConfig, consul, issues, records};
 const HAD_ROOT_TOKEN: &[u8] = b"root token";
 /// Its metadata otherwise. A delta manifest cannot remove metadata.
 const NO_ROOT_TOKEN: &[u8] = b"no root token";
+/// Its metadata from a change of the cluster ID until the agent has the new unseal keys.
+const REPLACED: &[u8] = b"replaced";
 
 /// The storage backend that provides the snapshot.
 enum VaultStorageBackend {
@@ -85,6 +88,15 @@ pub(super) async fn take_backup(
     let (unready, left) = vault.wait_for_operator(wait_limit).await;
     let attempt =
         left.retry(name, opening.progress, async |is_last| vault.attempt(is_last).await).await;
+    // Vault reports its cluster ID without a token.
+    if let Err(miss) = &attempt
+        && [Code::PermissionDenied, Code::InvalidConfig].contains(&miss.code())
+        && let Ok(node) = vault.nodes.any_unsealed().await
+        && vault.is_replaced(&node.seal_status.cluster_id)
+    {
+        let message = format!("Vault has another cluster ID than in its last backup: {miss}");
+        return Err(SnapshotAttemptError::Never(issues::REPLACED, message).of_source(name));
+    }
     let attempt = attempt.map_err(|miss| match (&unready, miss) {
         (Some(phase), SnapshotAttemptError::Server(error)) if !error.is_forbidden() => {
             SnapshotAttemptError::NotReady(format!("{phase}: {error}")).of_source(name)
@@ -137,7 +149,7 @@ impl<'a> VaultBackupRun<'a> {
                     ("consul" | "", Some(_), _) if login.is_some() => {
                         let message = "`auth` does not apply, because Vault's storage is Consul: \
                                      remove it from agent.toml";
-                        let code = proto_types::Code::InvalidConfig;
+                        let code = Code::InvalidConfig;
                         return Err(missed(SnapshotAttemptError::Other(code, message.to_owned())));
                     }
                     ("consul" | "", Some(consul), token) => {
@@ -390,6 +402,13 @@ impl<'a> VaultBackupRun<'a> {
         origin
     }
 
+    /// Returns whether the agent's credentials last worked for a Vault with another cluster ID.
+    fn is_replaced(&self, id: &str) -> bool {
+        let mut last = self.opening.items.iter().filter(|item| item.key.source == self.name);
+        let last = last.find_map(SnapshotOrigin::of).and_then(|origin| origin.cluster_id);
+        self.opening.metadata == REPLACED || !id.is_empty() && last.is_some_and(|last| last != id)
+    }
+
     /// Returns whether the previous backup has the keys of this generation.
     fn last_has_keys(&self, outline: &VaultOutline) -> bool {
         let last = || self.opening.items.iter().filter(|item| item.key.source == self.name);
@@ -409,6 +428,7 @@ impl<'a> VaultBackupRun<'a> {
             is_root_token_valid,
             auth_methods,
         } = access;
+        let is_replaced = self.is_replaced(&cluster_id);
         let mut about = records::about(&outline);
         if matches!(&key_check, UnsealKeyCheck::Not(issue, _) if *issue == issues::SEAL_UNREADABLE)
         {
@@ -507,7 +527,10 @@ impl<'a> VaultBackupRun<'a> {
                 }
                 true
             }
-            UnsealKeyCheck::Not(source_issue, reason) => {
+            UnsealKeyCheck::Not(mut source_issue, reason) => {
+                if is_replaced && source_issue == issues::KEYS_WRONG {
+                    (source_issue, taken.metadata) = (issues::REPLACED, REPLACED.to_vec());
+                }
                 taken.add_issue(source_issue, reason);
                 // With auto-unseal, no key in the unsealer's Secret is needed for decryption.
                 !outline.seal.is_shamir()

@@ -31,7 +31,8 @@ pub(super) const LOSS_RULES: LossRules = LossRules {
     server: Some(ServerRules {
         id: |root| SnapshotOrigin::of(root)?.cluster_id,
         remedy: "if Vault lost its data and was initialized again, follow docs/vault.md#restore-a-lost-vault \
-                 to restore the full state from BACKUP_ID. If agent.toml names the wrong Vault, correct it. \
+                 to restore the full state from BACKUP_ID, but only once: the next backup of the restored Vault \
+                 resolves this finding. If agent.toml names the wrong Vault, correct it. \
                  If you replaced Vault on purpose, run `strongroom finding clear`",
     }),
     hides_items: |root| {

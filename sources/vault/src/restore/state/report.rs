@@ -128,6 +128,10 @@ impl FullVaultRestore<'_> {
                 self.needs_restart.join(", ")
             ));
         }
+        if self.replaces_other_vault() {
+            let note = "an agent that backs up this Vault needs the token and unseal keys that were valid in the backup";
+            report.notes.push(note.to_owned());
+        }
         if self.is_in_new_cluster() {
             report.details.insert("needs_pod_restart".to_owned(), true.into());
             report.notes.push(
