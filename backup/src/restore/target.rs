@@ -111,6 +111,10 @@ pub trait TargetRestore {
         false
     }
 
+    /// Adapts the credential flags of this restore, each followed by its value, to its undo. A value
+    /// that the user must supply is a placeholder in the same string, as in `--flag FILE`.
+    fn adapt_undo_args(&self, _args: &mut Vec<String>) {}
+
     /// Returns whether an undo could reverse any of the planned writes.
     fn is_reversible(&self) -> bool {
         true

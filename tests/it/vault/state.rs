@@ -8,11 +8,18 @@ use tests::servers::vault::{SAMPLE_POLICY, VERSIONS, Vault, VaultClusterOptions}
 use tests::{Agent, text};
 
 use crate::vault::backup::{
-    back_up_complete, enroll_agent, outcome, restore, restore_safety, start_vault, table,
+    assert_findings, back_up, back_up_complete, enroll_agent, failing_backup, outcome, policy,
+    restore, restore_safety, start_vault, table, undo,
 };
 
 pub(super) async fn overwrite(agent: &Agent, backup: u64, more: &[&str]) -> CliOutput {
     restore(agent, backup, &[&["--to-vault", "--on-conflict", "overwrite"], more].concat()).await
+}
+
+/// Returns the Vault flags of the undo command that a restore printed.
+fn vault_flags(report: &Value) -> Vec<&str> {
+    let words = report["undo"]["command"].as_str().expect("a command").split(' ');
+    words.skip_while(|it| !it.starts_with("--vault") && *it != "--keys-to").collect()
 }
 
 fn write_requests(vault: &Vault) -> Vec<String> {
@@ -76,10 +83,9 @@ async fn vault_state_restore_forces_only_for_older_keys() {
     let taken = overwrite(&agent, backup, &["--keys-to", text(&vault.keys_file())]).await;
     taken.assert_refused("over the newer keys", Code::AlreadyExists, &["init.json"]);
     let file = vault.path("older.json");
-    assert_eq!(
-        overwrite(&agent, backup, &["--keys-to", text(&file)]).await.success().json()["report"]["forced"],
-        true
-    );
+    let report = overwrite(&agent, backup, &["--keys-to", text(&file)]).await.success().json();
+    assert_eq!(report["report"]["forced"], true);
+    assert_eq!(vault_flags(&report), ["--vault-keys", "UNSEAL_KEYS_FILE", "--keys-to", "NEW_FILE"]);
     assert_eq!(write_requests(&vault), ["POST snapshot-force"]);
     let written: Value =
         serde_json::from_slice(&std::fs::read(&file).expect("keys")).expect("JSON");
@@ -91,6 +97,34 @@ async fn vault_state_restore_forces_only_for_older_keys() {
     let report = overwrite(&agent, backup, &[]).await.success().json();
     assert!(report["report"]["safety_file"].is_string());
     assert_eq!(vault.get("secret/first").await["is"], "there");
+
+    // After a wipe, no finding blames the token or a rekey.
+    vault.wipe().await;
+    vault.initialize(5, 3).await;
+    failing_backup(&agent).await;
+    assert_findings(&agent, &["vault-replaced"]).await;
+    vault.file("token", &vault.token("backup", &policy()).await);
+    for _ in 0..2 {
+        assert_eq!(back_up(&agent).await.1, "failed the unseal keys do not decrypt the snapshot");
+    }
+    assert_findings(&agent, &["other-cluster", "vault-replaced"]).await;
+
+    // The undo needs the new Vault's keys until a backup has them, and never its token.
+    let root = vault.file("root", &vault.root);
+    let meant = ["--into-other-vault", "--vault-token-file", text(&root)];
+    for expected in [&["--vault-keys", "UNSEAL_KEYS_FILE"][..], &[]] {
+        let report = overwrite(&agent, backup, &meant).await.success().json();
+        assert!(report.to_string().contains("keys that were valid in the backup"), "{report}");
+        let (printed, keys) = (vault_flags(&report), vault.keys_file());
+        assert_eq!(printed, expected);
+        let filled =
+            Vec::from_iter(printed.iter().map(|it| it.replace("UNSEAL_KEYS_FILE", text(&keys))));
+        let mut flags = vec!["--on-conflict", "overwrite"];
+        flags.extend(filled.iter().map(String::as_str));
+        undo(&agent, &report, &flags).await.success();
+        assert!(vault.get("secret/first").await.is_null());
+        back_up_complete(&agent).await;
+    }
 }
 
 #[tests::second_tier]
@@ -152,9 +186,7 @@ async fn vault_state_restore_needs_flag_only_for_other_vault() {
         } else {
             // The undo returns the spare to its own state, which the backup's token cannot open.
             let report = overwrite(&agent, backup, &meant).await.success().json();
-            crate::vault::backup::undo(&agent, &report, &["--on-conflict", "overwrite"])
-                .await
-                .success();
+            undo(&agent, &report, &["--on-conflict", "overwrite"]).await.success();
             assert!(other.get("secret/first").await.is_null());
             overwrite(&agent, backup, &meant).await.success();
             other.root.clone_from(&root);

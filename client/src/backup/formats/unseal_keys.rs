@@ -37,7 +37,9 @@ pub(crate) async fn find(
         let Some((other, file)) = other.zip(file) else { return ControlFlow::Continue(()) };
         let is_same = other.generation == origin.generation;
         // Rotating the root key changes the generation but not the unseal keys, so the next keys may fit too.
-        if is_same || seen.info.sequence > own.sequence && other.cluster_id == origin.cluster_id {
+        // A snapshot that has its keys needs only those of the live Vault, which may be another one.
+        let may_fit = has_keys || other.cluster_id == origin.cluster_id;
+        if is_same || seen.info.sequence > own.sequence && may_fit {
             best = Some((seen.info.clone(), file.clone()));
             newest = newest.take().or(best.clone());
         }

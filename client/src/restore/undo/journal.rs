@@ -130,10 +130,10 @@ pub struct UndoCommand {
 impl UndoCommand {
     /// Returns the command that undoes the restore `id`.
     pub fn new(id: &str, args: &RepeatedArgs) -> Self {
-        // Every word other than a flag is a path, which must work from any directory.
+        // Every word other than a flag with its placeholder is a path, which must work from any directory.
         let word = |word: &String| match std::path::absolute(word) {
             Ok(path) if !word.starts_with("--") => shell::quoted(&path.to_string_lossy()),
-            _ => shell::quoted(word),
+            _ => Vec::from_iter(word.split(' ').map(shell::quoted)).join(" "),
         };
         let all_args = args.fleet.iter().chain(&args.key).map(word);
         let command =

@@ -29,6 +29,8 @@ pub(crate) struct JournalWriter<'a> {
     log: &'a WriteLog,
     /// Set once the journal is durable.
     journal: RefCell<Option<Journal>>,
+    /// The flags with which an undo logs in to the servers.
+    credential_args: RefCell<Vec<String>>,
 }
 
 impl<'a> JournalWriter<'a> {
@@ -37,7 +39,8 @@ impl<'a> JournalWriter<'a> {
         opened: &'a OpenedBackup,
         log: &'a WriteLog,
     ) -> Self {
-        Self { context, opened, log, journal: RefCell::default() }
+        let credential_args = RefCell::new(context.observer.credential_args());
+        Self { context, opened, log, journal: RefCell::default(), credential_args }
     }
 
     /// Closes the journal, and returns the command that undoes the restore. If the restore changed
@@ -83,7 +86,7 @@ impl<'a> JournalWriter<'a> {
     /// Returns the undo command, unless it could reverse nothing.
     fn command(&self, journal: &Journal) -> Option<UndoCommand> {
         let mut args = self.context.observer.repeated_args();
-        args.key.extend(self.context.observer.credential_args());
+        args.key.extend_from_slice(&self.credential_args.borrow());
         let is_covered = journal.header.targets.iter().any(JournalTarget::is_covered);
         is_covered.then(|| UndoCommand::new(&journal.header.id, &args))
     }
@@ -106,6 +109,7 @@ impl<'a> JournalWriter<'a> {
 
     async fn record_targets(&self, journal: &mut Journal, parts: ChangedTargets<'_>) -> Result<()> {
         for (index, part, kept) in parts {
+            part.adapt_undo_args(&mut self.credential_args.borrow_mut());
             let record = part.journal_plan().await?;
             let safety_file = match kept {
                 Some(SafetyCopy::File(file))

@@ -37,6 +37,9 @@ pub(super) struct VaultConnection {
     may_be_another: bool,
 }
 
+/// The item of a safety file with a token for its own state, with which an undo verifies its result.
+pub(super) const REPLACED_TOKEN: &str = "replaced-token";
+
 /// The warning for a target that a cluster ID cannot distinguish from the backed-up Vault.
 pub(super) const OTHER_NODES: &str = "this Vault has the backup's cluster ID, but other Raft nodes, so \
     one may be a restored copy of the other. Check that it is the intended target";
@@ -88,8 +91,10 @@ impl VaultConnection {
             of_binding = cluster.token().await.ok();
         }
         let mut keys = backup_keys.keys("the backup");
-        let backup_tokens =
-            [keys.root_token.clone(), source.token().await?].into_iter().flatten().collect();
+        let replaced = source.file(REPLACED_TOKEN).await?;
+        let replaced = replaced.and_then(|it| source_http::token_of(&String::from_utf8_lossy(&it)));
+        let backup_tokens = [keys.root_token.clone(), replaced, source.token().await?];
+        let backup_tokens = backup_tokens.into_iter().flatten().collect();
         let root_of = |keys: Option<&UnsealKeySet>| keys?.root_token.clone();
         let live = [
             vault.token.clone(),

@@ -76,6 +76,17 @@ impl FullVaultRestore<'_> {
         accepted.or(tokens().next())
     }
 
+    /// Returns the token that the restore uses, if the restored state rejects it.
+    pub(super) fn invalidated_token(&self) -> Option<&Token> {
+        let InitialVaultState::Serving(it) = &self.start else { return None };
+        self.will_accept(&it.token).map_or(it.is_same != Some(true), |is| !is).then_some(&it.token)
+    }
+
+    pub(super) fn lacks_live_keys(&self) -> bool {
+        matches!(&self.start, InitialVaultState::Serving(it)
+            if it.changes_keys && it.now.opened.is_none() && it.now.outline.seal.is_shamir())
+    }
+
     /// Returns the warnings for a plan that uploads the snapshot.
     pub(super) fn caveats(&self) -> Vec<String> {
         let revived = match self.revived() {
@@ -109,11 +120,8 @@ impl FullVaultRestore<'_> {
                 DamagedEntry::list(damaged)
             )
         });
-        let lacks_live_keys = matches!(&self.start, InitialVaultState::Serving(it)
-            if it.changes_keys && it.now.opened.is_none() && it.now.outline.seal.is_shamir());
-        let undo = lacks_live_keys.then(|| {
-            "keep Vault's current unseal keys: the safety file will lack them, so an undo needs them \
-             in --vault-keys, and --keys-to"
+        let undo = self.lacks_live_keys().then(|| {
+            "keep Vault's current unseal keys: the safety file will lack them, and an undo needs them"
                 .to_owned()
         });
         let is_live_fatal =

@@ -25,7 +25,7 @@ use backup::restore::{
 };
 use source_http::{BackedUpSource, KEYS, ServerPlanEntry, SnapshotSource};
 
-use super::connection::{VaultConnection, cluster_error};
+use super::connection::{REPLACED_TOKEN, VaultConnection, cluster_error};
 use super::nodes::NodeWait;
 use super::preflight::{InspectedSnapshot, ServingVault};
 use super::private_file::PendingKeyFile;
@@ -123,6 +123,17 @@ impl TargetRestore for FullVaultRestore<'_> {
         true
     }
 
+    fn adapt_undo_args(&self, args: &mut Vec<String>) {
+        let InitialVaultState::Serving(live) = &self.start else { return };
+        let token = args.iter().position(|it| it == "--vault-token-file");
+        if let Some(at) = token.filter(|_| self.invalidated_token().is_some()) {
+            args.drain(at..at + 2);
+        }
+        let saves_keys = live.changes_keys && live.is_same == Some(true) && self.secret.is_none();
+        args.extend(self.lacks_live_keys().then(|| "--vault-keys UNSEAL_KEYS_FILE".to_owned()));
+        args.extend(saves_keys.then(|| "--keys-to NEW_FILE".to_owned()));
+    }
+
     fn target(&self) -> &'static str {
         KIND.name
     }
@@ -218,8 +229,12 @@ impl TargetRestore for FullVaultRestore<'_> {
                 if let Some(opened) = opened {
                     records::all(&opened.catalog)
                         .for_each(|(path, record)| taken.add_record(path, record));
-                    let own =
+                    let mut own =
                         KeyFile::new(&outline.seal, &opened.shares, &self.connection.keys, None);
+                    let is_valid = |it: &str| {
+                        opened.catalog.tokens.accepts(it, outline.snapshot().archive.taken)
+                    };
+                    own.root_token.take_if(|it| self.replaces_other_vault() && !is_valid(it));
                     // The unsealer of a temporary Vault already has the backup's keys.
                     keys.take_if(|it| {
                         outline.seal.is_shamir() && outline.matching_shares(&it.keys("")).is_err()
@@ -235,6 +250,9 @@ impl TargetRestore for FullVaultRestore<'_> {
             // An undo has to log in to the restored state.
             if let Some(token) = self.best_token_after() {
                 taken.add_key(source_http::TOKEN, token.as_bytes().to_vec().into());
+            }
+            if let Some(token) = self.invalidated_token() {
+                taken.add_key(REPLACED_TOKEN, token.as_bytes().to_vec().into());
             }
             self.source.write_safety_file(KIND.name, taken, &run.progress).await
         })
