@@ -43,11 +43,10 @@ impl RestorePlan<'_> {
         self.parts().filter_map(|part| part.precaution()).collect()
     }
 
-    /// `failed` has one entry for each part. With `offers_rest`, the advice offers to leave them out.
-    fn advice(&self, failed: &[FailedItems], offers_rest: bool) -> Advice {
+    /// `failed` has one entry for each part. With `omits`, the advice offers to leave them out.
+    fn advice(&self, failed: &[FailedItems], omits: bool) -> Advice {
         let items = failed.iter().flatten().map(|(path, failure)| (path.as_str(), failure));
-        let rest =
-            (offers_rest && failed.iter().any(|it| !it.is_empty())).then(|| self.rest(failed));
+        let rest = (omits && failed.iter().any(|it| !it.is_empty())).then(|| self.rest(failed));
         Advice::of_items(Operation::Restore, items, rest.flatten()).after(self.precautions())
     }
 

@@ -76,9 +76,8 @@ impl RestoreContext<'_> {
         )
     }
 
-    /// Offers to reverse each event, within the user's selection. Events whose items have no usable version,
-    /// or all need a full restore, are left out. With `names_items`, the command names a single item, which is
-    /// consent to restore it.
+    /// Offers to reverse each event, within the user's selection. Events that no selection can restore
+    /// are left out. With `names_items`, the command names a single item, which is consent to restore it.
     pub(super) fn event_choices(
         &self,
         timeline: &Timeline,
@@ -119,10 +118,7 @@ impl RestoreContext<'_> {
             }
             Some(Choice::new(ChoiceReason::Deletion, before, &description, command))
         };
-        events
-            .iter()
-            .filter(|it| !it.items().into_iter().all(needs_full_restore))
-            .filter_map(choice)
-            .collect()
+        let is_possible = |it: &&Event<'_>| !it.items().into_iter().all(needs_full_restore);
+        events.iter().filter(is_possible).filter_map(choice).collect()
     }
 }

@@ -103,7 +103,7 @@ async fn vault_undecrypted_backups_show_no_deletion_and_allow_no_guess() {
     }
     let window = [&words[..], &["--deleted", "--since", "1h"]].concat();
     let partial = run_with_kek(&agent, &window).await;
-    partial.assert_refused("a window", Code::Partial, &[&cause, "no search covers that backup"]);
+    partial.assert_refused("a window", Code::Partial, &[&cause, "no search covers"]);
     assert_eq!(vault.get("secret/later").await["is"], "old");
     assert_eq!(vault.get("secret/soft").await["is"], "last");
     assert_eq!(vault.get("secret/app/db").await, Value::Null);

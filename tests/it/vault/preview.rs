@@ -146,9 +146,9 @@ async fn vault_disabled_mount_is_reported_with_a_preview() {
     assert_findings(&agent, &[]).await;
     let deleted = ["restore", &agent.cluster, "--to-vault", "--deleted", "--since", "1h"];
     let parts = ["transit/keys/pay", "only a full restore of", "#recover-one-transit-key"];
-    for words in [&deleted[..], &deleted[..4]] {
+    for (words, code) in [(&deleted[..], Code::Partial), (&deleted[..4], Code::ChoiceNeeded)] {
         let refused = run_with_kek(&agent, words).await;
-        refused.assert_refused("a key", Code::Partial, &parts);
+        refused.assert_refused("a key", code, &parts);
         assert!(!refused.stderr.contains("--until"), "{}", refused.stderr);
     }
 

@@ -13,7 +13,6 @@ use client::backup::formats::backed_up_snapshot::{BackedUpSnapshot, SnapshotRead
 use client::{Error, Result};
 use proto_types::{ByteCount, Code};
 use serde::Serialize;
-use source_vault::consul::FULL_RESTORE_GUIDE;
 use vault_format::consul::{ConsulSnapshotKvEntry, type_name};
 use vault_format::{Product, Snapshot};
 
@@ -184,7 +183,7 @@ async fn get(selected: &SnapshotArgs, name: &str, context: &Context) -> Result<(
     let (snapshot, backup) = for_each_key(selected, &mut see, context).await?;
     if found.is_none() && snapshot.consul_objects().is_ok_and(|it| it.contains_key(name)) {
         let message = format!("{name} is in the snapshot, but only KV keys can be printed");
-        let remedy = format!("to read it, restore into a spare Consul; see {FULL_RESTORE_GUIDE}");
+        let remedy = "restore into a spare Consul; see docs/consul.md#restore-the-full-state";
         return Err(Error::new(Code::NothingMatches, plain(&message)).with_remedy(remedy));
     }
     let key = found.ok_or_else(|| key_not_found(selected, name))?;

@@ -47,8 +47,7 @@ impl<'a> UndecryptedBackups<'a> {
     /// Returns the warning for a result that lacks the items of these backups.
     pub(crate) fn warning(&self) -> String {
         format!(
-            "{}, so the items and versions of that time are unknown. To see them, run \
-             `strongroom vault list {}`. To restore such an item, {}",
+            "{}, so the items and versions of that time are unknown. To see them, run `strongroom vault list {}`. To restore such an item, {}",
             self.cause(),
             plain(&self.newest.id().to_string()),
             self.advice()

@@ -12,11 +12,11 @@ use backup::timeline::{
 };
 use bundle::{Item, ItemKey};
 use source_kubernetes::is_marked_terminating;
-use source_vault::{RestorableVersion, version_to_restore};
+use source_vault::{RestorableVersion, full_restore_guide, version_to_restore};
 
 use super::undecrypted::UndecryptedBackups;
 use crate::backup::deletions::{event_args, item_flags};
-use crate::backup::items::targets::{full_restore_guide, target_args};
+use crate::backup::items::targets::target_args;
 
 /// Returns the filter for a timeline of the `wanted` items. A deletion begins when a namespace or CRD terminates.
 pub(super) fn tracked(wanted: &HistoryItemFilter) -> HistoryItemFilter {

@@ -3,7 +3,6 @@
 
 use backup::OpenedBackup;
 use backup::inspect::item_kind_name;
-use backup::items::records::{needs_full_restore, record_summary};
 pub(crate) use backup::patterns::escaped;
 use backup::restore::{RestoreTarget, TargetFit, TargetUndo, UndoInputs};
 use backup::store::BackupInfo;
@@ -237,15 +236,6 @@ pub(crate) fn is_spread(item: &Item) -> bool {
 pub(crate) fn vault_storage_folder(item: &Item) -> Option<&[u8]> {
     let folder = item.key.path.strip_suffix(b"core/keyring")?;
     (is_record_of(item, Product::Consul) && folder.ends_with(b"/")).then_some(folder)
-}
-
-/// Returns the manual's procedure for an item that only a full restore returns, and `None` for others.
-pub(crate) fn full_restore_guide(item: &Item) -> Option<&'static str> {
-    let about = record_summary(item).filter(|_| needs_full_restore(item))?;
-    Some(match is_record_of(item, Product::Consul) {
-        true => source_vault::consul::FULL_RESTORE_GUIDE,
-        false => source_vault::full_restore_guide(&about),
-    })
 }
 
 /// Returns the key of a NeuVector rule. A new rule can get the ID, and so the path, of a deleted one.

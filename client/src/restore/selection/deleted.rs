@@ -19,8 +19,8 @@ use crate::backup::compare::undecrypted::UndecryptedBackups;
 use crate::backup::deletions::titles;
 use crate::backup::items::filter::path_of;
 use crate::backup::items::targets::{
-    defined_namespace, full_restore_guide, has_cluster, is_replaced, is_spread, object_name,
-    rule_key, target_of, usual_target_flag, vault_storage_folder,
+    defined_namespace, has_cluster, is_replaced, is_spread, object_name, rule_key, target_of,
+    usual_target_flag, vault_storage_folder,
 };
 use crate::backup::readings::{self, SourceAge};
 use crate::backup::{BackupLocation, UnreadView};
@@ -225,13 +225,12 @@ impl<'a> History<'a> {
         let all = Vec::from_iter(events.iter().flat_map(|it| it.versions.iter().cloned()));
         let mut full_only = BTreeMap::<_, Vec<&Item>>::new();
         for it in &all {
-            if let (Some(places), Some(guide)) = (&it.places, full_restore_guide(it.item)) {
-                full_only.entry((*places.start(), guide)).or_default().push(it.item);
+            if let Some(key) = it.places.as_ref().zip(source_vault::full_restore_guide(it.item)) {
+                full_only.entry((*key.0.start(), key.1)).or_default().push(it.item);
             }
         }
-        let is_impossible = choices.is_empty() && !full_only.is_empty();
         if events.len() > 1
-            && !is_impossible
+            && !choices.is_empty()
             && all.iter().all(|it| target_of(&self.context.request.targets, it.item).is_some())
         {
             let command =
@@ -242,21 +241,14 @@ impl<'a> History<'a> {
             choices.push(Choice::new(ChoiceReason::Deletion, backup, &description, command));
         }
         let problem = match omitted {
+            _ if choices.is_empty() && !full_only.is_empty() => "no command can be offered".into(),
             0 => problem.to_owned(),
             _ => format!("{problem}. To list {omitted} earlier ones, pass --until TIME"),
         };
-        let error = match is_impossible {
-            true => Error::new(
-                Code::Partial,
-                format!("the deleted items need a full restore. {}", self.horizon()),
-            ),
-            false => Error::choice_needed(&format!("{problem}. {}", self.horizon()), choices),
-        };
+        let error = Error::choice_needed(&format!("{problem}. {}", self.horizon()), choices);
         full_only.into_iter().take(OFFERED_MAX).fold(error, |error, ((place, guide), items)| {
             let (id, items) = (self.timeline.backups[place].info.id(), titles(items));
-            error.and_command(&plain(&format!(
-                "only a full restore of {id} returns {items}; see {guide}"
-            )))
+            error.and_command(&format!("only a full restore of {id} returns {items}; see {guide}"))
         })
     }
 

@@ -133,24 +133,17 @@ impl DeletionsView {
 
     /// Fails if the history or a version could not be read, so that the result may be incomplete.
     pub(crate) fn require_complete(&self) -> Result<()> {
-        let (cause, remedy) = match (
+        let cause = match (
             self.unread.first(),
             self.caveats.iter().find(|it| it.reason == DeletionCaveat::Unreadable),
         ) {
-            (Some(backup), _) => (
-                format!("backup {} cannot be read: {}", backup.point, backup.reason),
-                "no search covers that backup, so check the target for missing items, and restore each with --include and --backup",
-            ),
-            (_, Some(item)) => (
-                format!("the last version of {} cannot be read", item.path),
-                "run `strongroom find --deleted` for the items that are still missing, and the commands that restore them",
-            ),
+            (Some(backup), _) => {
+                format!("backup {} cannot be read: {}", backup.point, backup.reason)
+            }
+            (_, Some(item)) => format!("the last version of {} cannot be read", item.path),
             _ => return Ok(()),
         };
-        Err(Error::new(
-            Code::Partial,
-            plain(&format!("items may be missing from this restore, because {cause}")),
-        )
-        .with_remedy(remedy))
+        Err(Error::new(Code::Partial, plain(&format!("items may be missing from this restore, because {cause}")))
+            .with_remedy("no search covers an unreadable backup, so check the target for missing items, and restore each with --include and --backup"))
     }
 }

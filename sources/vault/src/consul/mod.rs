@@ -12,6 +12,3 @@ pub(crate) mod source;
 mod validation;
 
 pub use config::{ConsulConfig, KIND};
-
-/// The manual's procedure for everything but KV keys.
-pub const FULL_RESTORE_GUIDE: &str = "docs/consul.md#restore-the-full-state";

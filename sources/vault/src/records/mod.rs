@@ -236,12 +236,14 @@ pub(super) fn all(catalog: &VaultCatalog) -> impl Iterator<Item = (&str, Snapsho
         .chain(catalog.damaged.iter().map(damage_record))
 }
 
-/// Returns the manual's procedure for an entry that needs a full restore, given its description.
-pub fn full_restore_guide(description: &str) -> &'static str {
-    match description.ends_with("transit entry") {
-        true => "docs/vault.md#recover-one-transit-key",
-        false => "docs/vault.md#items-that-need-a-full-restore",
-    }
+/// Returns the manual's procedure for the record of an entry that needs a full restore.
+pub fn full_restore_guide(item: &Item) -> Option<&'static str> {
+    let is_consul = source_http::is_record_of(item, Product::Consul);
+    needs_full_restore(item).then(|| match backup::items::records::record_summary(item) {
+        _ if is_consul => "docs/consul.md#restore-the-full-state",
+        Some(about) if about.ends_with("transit entry") => "docs/vault.md#recover-one-transit-key",
+        _ => "docs/vault.md#items-that-need-a-full-restore",
+    })
 }
 
 /// Returns the records of the entries that only a full restore can write. A key's value is its ID.

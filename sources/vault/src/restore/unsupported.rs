@@ -54,8 +54,11 @@ pub(super) fn refused_lines(
     });
     let reason =
         format!("only a full restore of {selector} returns it, into this or a spare Vault");
-    let mut lines = Vec::from_iter(entries.map(|(path, item)| {
-        refuse(path, &format!("{reason}; see {}", records::full_restore_guide(&item.description)))
+    let mut lines = Vec::from_iter(entries.map(|(path, item)| match &*item.description {
+        "transit entry" => {
+            refuse(path, &format!("{reason}; see docs/vault.md#recover-one-transit-key"))
+        }
+        _ => refuse(path, &format!("{reason}; see docs/vault.md#items-that-need-a-full-restore")),
     }));
     // The snapshot may have entries that are not listed, such as issued certificates.
     for (mount, patterns) in &named {

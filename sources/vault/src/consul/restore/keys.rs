@@ -228,9 +228,8 @@ async fn plan_keys<'p>(
     let keys: Vec<Option<PlannedConsulKey>> =
         stream::iter(chosen).map(look).buffered(MAX_CONCURRENT_REQUESTS).try_collect().await?;
     let reason = format!(
-        "only a full restore of {} returns it, into this or a spare Consul; see {}",
-        source.selector(),
-        crate::consul::FULL_RESTORE_GUIDE
+        "only a full restore of {} returns it, into this or a spare Consul; see docs/consul.md#restore-the-full-state",
+        source.selector()
     );
     let refused = objects.iter().map(|path| {
         let line = ServerPlanEntry::new(path, "entry", RestoreAction::Refused, &reason)
