@@ -17,5 +17,6 @@ mod start_page;
 mod teams;
 mod upgrade;
 mod values;
+mod vault;
 mod volumes;
 mod workloads;

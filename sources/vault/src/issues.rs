@@ -5,15 +5,17 @@ use backup::source::{IssueDetails, SourceIssue};
 
 use super::finding_kinds as finding;
 
+const NOT_DECRYPTED: Option<&str> = Some("the unseal keys do not decrypt the snapshot");
+
 pub(super) const KEYS_WRONG: SourceIssue = SourceIssue::failure(&IssueDetails::of_source(
     &finding::KEYS_WRONG,
     "the unseal keys do not decrypt the latest snapshot",
-    Some("the unseal keys do not decrypt the snapshot"),
+    NOT_DECRYPTED,
 ));
 pub(super) const REPLACED: SourceIssue = SourceIssue::failure(&IssueDetails::of_source(
     &finding::REPLACED,
     "Vault has another cluster ID than the one that the agent's token or unseal keys belong to",
-    KEYS_WRONG.details().incomplete_reason,
+    NOT_DECRYPTED,
 ));
 pub(super) const DAMAGED: SourceIssue = SourceIssue::failure(&IssueDetails::of_source(
     &finding::DAMAGED,
