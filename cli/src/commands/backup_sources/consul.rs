@@ -135,8 +135,9 @@ pub(crate) async fn run(verb: ConsulCommand, context: &Context) -> Result<()> {
 }
 
 fn key_not_found(selected: &SnapshotArgs, name: &str) -> Error {
-    Error::new(Code::NothingMatches, format!("key {name} not found in the snapshot"))
-        .with_remedy(format!("run `{}` to list the keys", list_command("consul", &selected.file)))
+    Error::new(Code::NothingMatches, format!("key {name} not found in the snapshot")).with_remedy(
+        format!("run `{}` to list the keys", list_command(Product::Consul, &selected.file)),
+    )
 }
 
 /// Calls `see` with each key of the selected file or backup, and returns the snapshot and the backup.

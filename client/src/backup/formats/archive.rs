@@ -3,12 +3,13 @@
 use std::path::Path;
 
 use backup::text::escape;
-use vault_format::{ArchiveError, Snapshot};
+use vault_format::{ArchiveError, Product, Snapshot};
 
 use crate::{Error, Result};
 
 /// Returns the command that lists `snapshot`, which is the file or backup that the user passed.
-pub fn list_command(product: &str, snapshot: &Path) -> String {
+pub fn list_command(product: Product, snapshot: &Path) -> String {
+    let product = product.name().to_lowercase();
     let snapshot = proto_types::shell::quoted(&snapshot.to_string_lossy());
     escape::plain(&format!("strongroom {product} list {snapshot}"))
 }

@@ -7,6 +7,7 @@ use backup::text::escape::plain;
 use proto_types::Code;
 use serde::Serialize;
 use serde_json::value::RawValue;
+use vault_format::Product;
 use vault_format::vault::{
     DecryptedVault, FieldChange, KvSecret, VaultCatalog, VaultMount, changes, config_changes,
     field_changes,
@@ -124,7 +125,7 @@ pub fn not_found_error(catalog: &VaultCatalog, snapshot: &Path, path: &str) -> E
     let mount = catalog.mounts.iter().find(|mount| format!("{path}/").starts_with(&mount.path));
     let readable = catalog.mounts.iter().filter(|mount| mount.kv_version.is_some());
     let readable: Vec<&str> = readable.map(|mount| mount.path.as_str()).collect();
-    let list = list_command("vault", snapshot);
+    let list = list_command(Product::Vault, snapshot);
     let remedy = match mount {
         Some(mount) if mount.kv_version.is_none() => format!(
             "{} is a mount of type {}, and only KV secrets, ACL policies, auth method roles, \

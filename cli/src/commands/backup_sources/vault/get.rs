@@ -10,6 +10,7 @@ use client::{Error, Result, datetime};
 use proto_types::shell::quoted;
 use proto_types::{Code, LogTime};
 use serde_json::value::RawValue;
+use vault_format::Product;
 use vault_format::vault::{ConfigItem, KvSecret, KvSecretVersion, KvVersionState};
 
 use super::keys::KeyArgs;
@@ -65,7 +66,7 @@ pub(super) async fn run(arguments: &GetArgs, context: &Context) -> Result<()> {
             .chain(catalog.config_items.keys())
             .any(|name| is_within(name.as_bytes(), &path));
         let folder = Error::new(Code::NothingMatches, format!("{path} is a folder, not a secret"));
-        let list = format!("{} {}", list_command("vault", file), plain(&quoted(&path)));
+        let list = format!("{} {}", list_command(Product::Vault, file), plain(&quoted(&path)));
         let folder = folder.with_remedy(format!("run `{list}` to list its secrets"));
         return Err(if is_folder { folder } else { not_found_error(catalog, file, &path) });
     };
