@@ -6,7 +6,7 @@ use backup::timeline::{Event, Timeline};
 
 use super::{DeletionWindow, RestoreContext, When};
 use crate::backup::deletions::{describe_event, item_flags};
-use crate::backup::items::targets::{has_cluster, has_server, target_args};
+use crate::backup::items::targets::{has_cluster, has_server, pattern, target_args};
 use crate::command_line::{Choice, ChoiceReason, CommandLine};
 use crate::{datetime, shell};
 
@@ -76,7 +76,7 @@ impl RestoreContext<'_> {
         )
     }
 
-    /// Offers to reverse each event, within the user's selection. Events that no selection can restore
+    /// Offers to reverse each event, within the user's selection. Items that need a full restore
     /// are left out. With `names_items`, the command names a single item, which is consent to restore it.
     pub(super) fn event_choices(
         &self,
@@ -85,6 +85,9 @@ impl RestoreContext<'_> {
         names_items: bool,
     ) -> Vec<Choice> {
         let choice = |event: &Event<'_>| {
+            let (whole, mut event) = (event, event.clone());
+            event.versions.retain(|it| !needs_full_restore(it.item));
+            let event = Some(&event).filter(|it| !it.versions.is_empty())?;
             let before = &timeline.backups[event.before(timeline)?].info;
             let (item, request) = (event.versions[0].item, &self.request);
             let mut args = DeletionWindow::of(event).to_args(&before.cluster_name);
@@ -99,6 +102,9 @@ impl RestoreContext<'_> {
                 let patterns = [format!("/*/*/{name}/*"), format!("core/Namespace/{name}")];
                 args.extend(patterns.into_iter().flat_map(|it| ["--exclude".to_owned(), it]));
             }
+            let unrestorable =
+                whole.items().into_iter().filter(|it| flags.is_empty() && needs_full_restore(it));
+            args.extend(unrestorable.flat_map(|it| ["--exclude".to_owned(), pattern(it, before)]));
             args.extend(flags);
             if request.is_target_implied {
                 let target = target_args(item, before, false);
@@ -118,7 +124,6 @@ impl RestoreContext<'_> {
             }
             Some(Choice::new(ChoiceReason::Deletion, before, &description, command))
         };
-        let is_possible = |it: &&Event<'_>| !it.items().into_iter().all(needs_full_restore);
-        events.iter().filter(is_possible).filter_map(choice).collect()
+        events.iter().filter_map(choice).collect()
     }
 }

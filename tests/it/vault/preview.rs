@@ -6,6 +6,7 @@ use tests::servers::vault::{Vault, VaultClusterOptions};
 use tests::text;
 
 use crate::advice::driver::recommended;
+use crate::restore::choices::{choices, words};
 use crate::vault::backup::{assert_findings, back_up, enroll_agent, restore, run_with_kek, table};
 
 fn strings<'v>(values: impl IntoIterator<Item = &'v Value>) -> Vec<&'v str> {
@@ -151,6 +152,21 @@ async fn vault_disabled_mount_is_reported_with_a_preview() {
         refused.assert_refused("a key", code, &parts);
         assert!(!refused.stderr.contains("--until"), "{}", refused.stderr);
     }
+
+    // The offer for a deletion of both kinds selects only the secrets.
+    vault.call("POST", "transit/keys/new", json!({})).await;
+    vault.call("POST", "transit/keys/new/config", json!({"deletion_allowed": true})).await;
+    for name in ["one", "two"] {
+        vault.put(&format!("secret/{name}"), json!({"is": name})).await;
+    }
+    back_up(&agent).await;
+    for path in ["transit/keys/new", "secret/metadata/one", "secret/metadata/two"] {
+        vault.call("DELETE", path, Value::Null).await;
+    }
+    back_up(&agent).await;
+    let offers = choices(&run_with_kek(&agent, &deleted[..4]).await, "deletion");
+    agent.cli.json(&words(&offers[0])).await;
+    assert_eq!(vault.get("secret/two").await["is"], "two");
 
     vault.call("DELETE", "sys/mounts/old", Value::Null).await;
     vault.call("POST", "sys/mounts/old", json!({"type": "transit"})).await;

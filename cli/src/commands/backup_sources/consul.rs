@@ -135,9 +135,10 @@ pub(crate) async fn run(verb: ConsulCommand, context: &Context) -> Result<()> {
 }
 
 fn key_not_found(selected: &SnapshotArgs, name: &str) -> Error {
-    Error::new(Code::NothingMatches, format!("key {name} not found in the snapshot")).with_remedy(
-        format!("run `{}` to list the keys", list_command(Product::Consul, &selected.file)),
-    )
+    let list = list_command(Product::Consul, &selected.file);
+    let hint = if name.starts_with("kv/") { "omit the prefix kv/, or " } else { "" };
+    Error::new(Code::NothingMatches, format!("key {name} not found in the snapshot"))
+        .with_remedy(format!("{hint}run `{list}` to list the keys"))
 }
 
 /// Calls `see` with each key of the selected file or backup, and returns the snapshot and the backup.

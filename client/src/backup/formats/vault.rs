@@ -133,7 +133,10 @@ pub fn not_found_error(catalog: &VaultCatalog, snapshot: &Path, path: &str) -> E
              them. To read other data, restore the snapshot into a spare Vault that cannot reach your databases or clouds",
             mount.path, mount.engine
         ),
-        Some(mount) => format!("run `{list} {}` to list the secrets in this mount", mount.path),
+        Some(mount) => format!(
+            "run `{list} {}` to list the secrets in this mount. `strongroom history` shows the backups that have a deleted one",
+            mount.path
+        ),
         None if readable.is_empty() => "the snapshot has no KV mounts".to_owned(),
         None => format!("start the path with a KV mount: {}", readable.join(", ")),
     };

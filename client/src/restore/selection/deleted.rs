@@ -230,7 +230,7 @@ impl<'a> History<'a> {
             }
         }
         if events.len() > 1
-            && !choices.is_empty()
+            && full_only.is_empty()
             && all.iter().all(|it| target_of(&self.context.request.targets, it.item).is_some())
         {
             let command =
