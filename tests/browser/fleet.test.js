@@ -52,6 +52,8 @@ await scenario(async () => {
   await tab.go(page.url());
   assert.deepEqual(await page.locator(".tile strong").allInnerTexts(), ["harbour"]);
   await page.goBack();
+  await tab.see(/env=lab\s+quay/, "#clusters");
+  await tab.idle();
 
   await tab.press(/^quay/);
   await tab.press("Back up now");

@@ -25,7 +25,7 @@ vault write auth/kubernetes/role/strongroom token_policies=strongroom token_ttl=
     bound_service_account_names=strongroom-agent bound_service_account_namespaces=strongroom-agent
 kubectl -n strongroom-agent create secret generic vault-keys --from-file init.json"#;
 
-/// Starts an empty Vault on the node, for which a pod on the node's network stands: there is no image of it.
+/// Starts an empty Vault on the node, behind a pod on the node's network. Vault has no image here.
 fn start_vault(scenario: &Scenario, program: &Path) -> BackgroundScript {
     let listener =
         |host: &str| json!({"tcp": {"address": format!("{host}:8200"), "tls_disable": true}});
