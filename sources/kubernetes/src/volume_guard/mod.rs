@@ -1,0 +1,4 @@
+//! The volume guard, which delays the erasure of volumes whose PVCs were deleted.
+
+pub(crate) mod marks;
+pub(crate) mod requests;
