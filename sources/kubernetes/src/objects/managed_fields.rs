@@ -5,6 +5,8 @@
 
 use serde_json::{Map, Value, json};
 
+use super::normalize::GUARD_MARKS;
+
 /// The field manager used during a restore. Ownership is returned to the original managers
 /// afterwards.
 pub(crate) const RESTORE_MANAGER: &str = "strongroom";
@@ -77,6 +79,18 @@ fn fields_of(entry: &Value, keep_status: bool) -> Option<Value> {
     // Owner references are keyed by UID, which a restore does not preserve.
     if let Some(metadata) = fields.get_mut("f:metadata").and_then(Value::as_object_mut) {
         metadata.remove("f:ownerReferences");
+        // Backups omit the volume guard's marks, so setting one must not change the managers.
+        for (map, marks) in GUARD_MARKS {
+            let map = format!("f:{map}");
+            let Some(owned) = metadata.get_mut(&map).and_then(Value::as_object_mut) else {
+                continue;
+            };
+            let before = owned.len();
+            owned.retain(|key, _| marks.iter().all(|it| key.strip_prefix("f:") != Some(*it)));
+            if owned.len() < before && owned.keys().all(|key| key == ".") {
+                metadata.remove(&map);
+            }
+        }
         if metadata.is_empty() {
             fields.remove("f:metadata");
         }

@@ -15,6 +15,7 @@ pub(crate) mod namespace_owner;
 pub(crate) mod normalize;
 pub(crate) mod object_diff;
 pub(crate) mod operator_rules;
+pub(crate) mod quantity;
 pub(crate) mod references;
 pub(crate) mod requirements;
 pub(crate) mod rollout;

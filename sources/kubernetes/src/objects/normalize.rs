@@ -34,6 +34,17 @@ const BINDING_ANNOTATIONS: [&str; 5] = [
 /// The annotation that records the reclaim policy of a volume that a restore has set to `Retain`.
 pub(crate) const RECLAIM_ANNOTATION: &str = "strongroom.internal/reclaim-policy";
 
+/// The label that says whether a PV's erasure is `delayed` or `immediate`.
+pub(crate) const ERASURE: &str = "strongroom.internal/erasure";
+/// The annotation `UID/TIME`: the deleted PVC, and when its volume may be erased.
+pub(crate) const ERASE_AFTER: &str = "strongroom.internal/erase-after";
+/// The annotation that gives a young volume the whole delay. Its value is `true`.
+pub(crate) const FULL_DELAY: &str = "strongroom.internal/full-delay";
+/// The labels and annotations of the volume guard. They describe one volume's life in one cluster:
+/// a restored `immediate` from a teardown, or an old date, would erase data early.
+pub(super) const GUARD_MARKS: [(&str, &[&str]); 2] =
+    [("labels", &[ERASURE]), ("annotations", &[RECLAIM_ANNOTATION, ERASE_AFTER, FULL_DELAY])];
+
 /// The annotation with the volume that a PVC had before a restore replaced it. Backups keep it, to
 /// distinguish that from a loss.
 pub(crate) const REPLACED_ANNOTATION: &str = "strongroom.internal/replaced-volume";
@@ -60,7 +71,9 @@ pub(crate) fn normalize(kind: &KindName, object: &mut Value, keep_status: bool) 
         }
         if kind.is("", "PersistentVolume") || kind.is("", "PersistentVolumeClaim") {
             remove_from(metadata, "annotations", &BINDING_ANNOTATIONS);
-            remove_from(metadata, "annotations", &[RECLAIM_ANNOTATION]);
+            for (map, marks) in GUARD_MARKS {
+                remove_from(metadata, map, marks);
+            }
         }
         if kind.is("", "Secret") {
             remove_from(metadata, "annotations", &["kubernetes.io/service-account.uid"]);
@@ -345,6 +358,27 @@ mod tests {
             ),
         ] {
             assert_eq!(normal(group, kind, read, false), expected, "{kind}");
+        }
+    }
+
+    #[test]
+    fn kubernetes_guard_marks_change_no_backup_and_survive_restores() {
+        use crate::objects::managed_fields::to_back_up;
+        use crate::restore::rules::assigned_fields::replacement;
+        let flux = json!({"manager": "flux", "operation": "Apply", "fieldsV1": {"f:spec": {}}});
+        let agent = json!({"manager": "unknown", "operation": "Update", "fieldsV1": {"f:metadata": {
+            "f:labels": {".": {}, "f:strongroom.internal/erasure": {}},
+            "f:annotations": {"f:strongroom.internal/full-delay": {}}}}});
+        let plain = json!({"metadata": {"name": "disk", "managedFields": [flux]}});
+        let marked = json!({"metadata": {"name": "disk", "managedFields": [flux, agent],
+            "labels": {ERASURE: "immediate"},
+            "annotations": {ERASE_AFTER: "u/x", FULL_DELAY: "true", RECLAIM_ANNOTATION: "Delete/u"}}});
+        assert_eq!(to_back_up(&marked, false), to_back_up(&plain, false));
+        let stored = normal("", "PersistentVolume", marked.clone(), false);
+        assert_eq!(stored, normal("", "PersistentVolume", plain, false));
+        let restored = replacement(&KindName::new("", "PersistentVolume"), &marked, &stored);
+        for map in ["labels", "annotations"] {
+            assert_eq!(restored["metadata"][map], marked["metadata"][map]);
         }
     }
 

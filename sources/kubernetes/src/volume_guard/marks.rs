@@ -4,15 +4,10 @@ use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
 
 use crate::objects::json_fields::text;
+pub(crate) use crate::objects::normalize::{ERASE_AFTER, ERASURE, FULL_DELAY};
 
-/// The label that says whether a PV's erasure is [`DELAYED`] or [`IMMEDIATE`].
-pub(crate) const ERASURE: &str = "strongroom.internal/erasure";
 pub(crate) const DELAYED: &str = "delayed";
 pub(crate) const IMMEDIATE: &str = "immediate";
-/// The annotation `UID/TIME`: the deleted PVC, and when its volume may be erased.
-pub(crate) const ERASE_AFTER: &str = "strongroom.internal/erase-after";
-/// The annotation that gives a young volume the whole [`DELAY`]. Its value is `true`.
-pub(crate) const FULL_DELAY: &str = "strongroom.internal/full-delay";
 /// The annotation that the policy always refuses.
 pub(crate) const PROBE: &str = "strongroom.internal/probe";
 /// The longest time for which the agent keeps a volume in the bin.
