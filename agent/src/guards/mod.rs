@@ -179,6 +179,7 @@ async fn start_guards(
             source.settings.guards(&GuardContext {
                 source: &source.name,
                 sources: &config.sources,
+                temporary_namespaces: &config.loss_detection.temporary_namespaces,
                 follower: followers.get(&source.name).map(|follower| &**follower),
                 notes: &notes,
                 state_dir: &config.state_dir,

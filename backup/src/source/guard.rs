@@ -43,8 +43,8 @@ pub trait BackupListener: Send + Sync {
 
 /// Monitors a condition, reports findings about it and may take corrective action.
 pub trait SourceGuard: Send + Sync {
-    /// Returns the name used in findings and saved state: the source's name, `/`, and the guard's
-    /// own name.
+    /// Returns the name used in findings and saved state: the source's name, followed by `/` and the
+    /// guard's own name if it has one.
     fn label(&self) -> String;
 
     /// Returns the listener that receives new backups for this guard.
@@ -79,6 +79,8 @@ pub struct GuardContext<'a> {
     pub source: &'a str,
     /// All sources of the agent.
     pub sources: &'a [SourceConfig],
+    /// Name patterns of the namespaces whose losses are routine.
+    pub temporary_namespaces: &'a [String],
     /// The source's change watcher.
     pub follower: Option<&'a dyn ChangeWatcher>,
     /// The state persisted by previous guards, by label.

@@ -77,6 +77,7 @@ pub async fn objects(
         lists_all_kinds: options.all_kinds,
         restores: options.restore,
         restore_requests: source.is_some_and(|source| source.restore_requests),
+        volume_guard: source.is_some_and(|source| source.volume_guard),
         controllers: source.map(|source| source.controllers.clone()).unwrap_or_default(),
         store_secret: config.store_secret.filter(|place| place.connection == own),
     };

@@ -15,6 +15,25 @@ proto_types::finding_kinds! {
         "`kubectl get apiservices` shows which API is unavailable, and skipped.txt in the agent's state_dir names the group and \
          the cause. Repair its server or webhook, delete the APIService if it is obsolete, or add the group to `exclude` in \
          agent.toml";
+    /// The volume guard is enabled, but does not protect the cluster's volumes. Its admission
+    /// policy is missing or has no effect, or the agent lacks access to PVs. Deleting a PVC may
+    /// erase its volume at once.
+    VOLUME_GUARD_NOT_IN_FORCE = "volume-guard-not-in-force", Critical, ByItself,
+        "check that the ValidatingAdmissionPolicy strongroom-volume-guard and its binding exist. \
+         Upgrading the agent's Helm release restores them, and the agent's permissions; see \
+         docs/volumes.md";
+    /// Kubernetes released a volume for erasure although it was labeled `delayed`. The volume
+    /// guard's policy was not in force at that time, and the data is probably lost.
+    VOLUME_GUARD_BYPASSED = "volume-guard-bypassed", Critical, ByPerson,
+        "find out which PVCs were deleted, and why the ValidatingAdmissionPolicy \
+         strongroom-volume-guard was not in force. Then run `strongroom finding clear`";
+    /// The agent cannot label volumes, move them into the bin or erase them. New volumes may be
+    /// unprotected, and the volumes of deleted PVCs keep using storage. This also happens if you
+    /// turn the volume guard off and remove its permissions while volumes are still labeled.
+    VOLUME_GUARD_STALLED = "volume-guard-stalled", Warning, ByItself,
+        "grant the permissions that `strongroom agent rbac` prints with volume_guard = true, and \
+         check whether an admission webhook rejects changes to PVs. To finish turning the guard \
+         off, see docs/volumes.md";
     /// A resource kind that was in the previous backup is no longer backed up. An entry in
     /// `exclude` in `agent.toml` can name a namespace or a kind. An entry that matches no
     /// namespace is treated as a kind. For example, once the namespace `ingress` is deleted, the
@@ -109,4 +128,17 @@ proto_types::finding_kinds! {
          without it. Otherwise, restore the CRD and its custom resources from the previous \
          backup. skipped.txt in the agent's \
          state_dir lists the kind";
+    /// The volume guard's bin holds the volumes of deleted PVCs. They use storage until their
+    /// erasure dates, and a restore can reattach them until then.
+    VOLUME_BIN = "volume-bin", Info, ByItself,
+        "no action is needed. `strongroom volumes list` shows each volume's former PVC and \
+         erasure date";
+    /// A restore set the reclaim policy of bound volumes to `Retain`, to protect their data. If
+    /// their PVCs are deleted, their disks are never erased.
+    VOLUMES_RETAINED = "volumes-retained", Info, ByItself,
+        "when the restored workloads are running, run `strongroom volumes put-back`";
+    /// The volume guard is off, and the cluster has volumes that Kubernetes erases with their
+    /// PVCs. Backups do not contain the data in volumes.
+    VOLUMES_UNGUARDED = "volumes-unguarded", Info, ByItself,
+        "set volumeGuard.enabled in the agent's Helm chart; see docs/volumes.md";
 }

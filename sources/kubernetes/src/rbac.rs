@@ -26,6 +26,8 @@ pub struct RbacAccount {
     pub restores: bool,
     /// Whether it runs `NamespaceRestore` resources.
     pub restore_requests: bool,
+    /// Whether it runs the volume guard.
+    pub volume_guard: bool,
     /// The controllers that it monitors and may restore automatically.
     pub controllers: Vec<MonitoredController>,
     /// The Secret in this cluster that holds the cluster key.
@@ -169,6 +171,12 @@ pub fn rbac<'a>(
     if account.restore_requests {
         rules.extend(super::restore_requests::rbac_rules());
     }
+    if account.volume_guard {
+        rules.push(json!({ "apiGroups": [""], "resources": ["persistentvolumes"],
+            "verbs": ["get", "list", "patch", "watch"] }));
+        rules.push(json!({ "apiGroups": [""], "resources": ["persistentvolumeclaims"],
+            "verbs": ["list", "watch"] }));
+    }
     let mut objects = vec![account.object()];
     objects.extend(account.cluster_role(&account.name, &rules));
     objects.extend(account.for_store_secret());
@@ -259,6 +267,7 @@ mod tests {
             lists_all_kinds: false,
             restores,
             restore_requests: false,
+            volume_guard: false,
             controllers: Vec::new(),
             store_secret: None,
         };
@@ -283,6 +292,11 @@ mod tests {
             rbac(&policy, kinds.iter(), &wildcard)[1]["rules"].as_array().unwrap()[1..],
             [json!({"apiGroups": ["*"], "resources": ["*"], "verbs": ["list", "watch"]})]
         );
+        // The volume guard never deletes a PV, whatever the policy selects.
+        let made =
+            rbac(&policy, kinds.iter(), &RbacAccount { volume_guard: true, ..account(false) });
+        assert_eq!(made[1]["rules"][2]["resources"], json!(["persistentvolumes"]));
+        assert_eq!(made[1]["rules"][2]["verbs"], json!(["get", "list", "patch", "watch"]));
         // Recreating a Deployment also deletes its ReplicaSets.
         let include = Patterns::new(&["Deployment"]).unwrap();
         let workloads = KubeSelectionPolicy {

@@ -43,6 +43,8 @@ impl SourceSettings for KubernetesConfig {
             on_change: _,
             controllers: _,
             restore_requests: _,
+            volume_guard: _,
+            volume_guard_exclude_classes: _,
             configured_excludes: _,
             // `exclude` includes it.
             cluster_key_secret: _,
@@ -98,6 +100,8 @@ impl SourceSettings for KubernetesConfig {
 
     fn guards(&self, watch: &GuardContext<'_>) -> Vec<Box<dyn SourceGuard>> {
         crate::restore_requests::start(self, watch);
-        auto_restore::monitor::guards(self, watch)
+        let mut guards = auto_restore::monitor::guards(self, watch);
+        guards.extend(crate::volume_guard::task::start(self, watch));
+        guards
     }
 }

@@ -477,6 +477,21 @@ impl KubeApi {
         }
     }
 
+    /// Returns the time on the API server's clock, rounded down to a second.
+    pub(crate) async fn server_time(&self) -> Result<jiff::Timestamp, ApiFailure> {
+        let operation = RequestDescription { verb: "get", resource: "/version".to_owned() };
+        let mut request = http::Request::new(::kube::client::Body::from(Vec::<u8>::new()));
+        *request.uri_mut() = http::Uri::from_static("/version");
+        let response = tokio::time::timeout(READ_TIMEOUT, self.client.send(request)).await;
+        let response = response.map_err(|_| ApiFailure::Failed(TIMEOUT_MESSAGE.to_owned()))?;
+        let response = response.map_err(|error| failure_of(error, &operation))?;
+        // An error may come from a proxy, which has its own clock.
+        let date = response.headers().get("date").filter(|_| response.status().is_success());
+        let parser = jiff::fmt::rfc2822::DateTimeParser::new();
+        date.and_then(|date| parser.parse_timestamp(date.as_bytes()).ok())
+            .ok_or_else(|| ApiFailure::Answer("/version returned no date".to_owned()))
+    }
+
     /// Returns the cluster's identity, which is the UID of its `kube-system` namespace.
     #[proto::boxed]
     pub async fn cluster_uid(&self) -> Result<String, ApiFailure> {

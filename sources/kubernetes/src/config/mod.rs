@@ -28,6 +28,10 @@ pub struct KubernetesConfig {
     pub controllers: Vec<MonitoredController>,
     /// Whether the agent runs the cluster's `NamespaceRestore` resources.
     pub restore_requests: bool,
+    /// Whether the agent labels PVs for the volume guard.
+    pub volume_guard: bool,
+    /// The StorageClasses whose volumes are erased without a delay.
+    pub(super) volume_guard_exclude_classes: Vec<String>,
     /// Number of `exclude` patterns that come from the file. The agent adds the rest.
     pub(super) configured_excludes: usize,
     /// The Secret that holds the agent's cluster key, if it is in this cluster.
@@ -56,6 +60,10 @@ struct RawKubernetesConfig {
     controllers: Vec<RawController>,
     #[serde(default)]
     restore_requests: bool,
+    #[serde(default)]
+    volume_guard: bool,
+    #[serde(default)]
+    volume_guard_exclude_classes: Vec<String>,
 }
 
 const fn follows() -> bool {
@@ -105,6 +113,8 @@ pub(super) fn read(table: &mut SourceTable<'_>) -> Result<Arc<dyn SourceSettings
         on_change,
         controllers,
         restore_requests: keys.restore_requests,
+        volume_guard: keys.volume_guard,
+        volume_guard_exclude_classes: keys.volume_guard_exclude_classes,
         configured_excludes,
         cluster_key_secret,
     }))
