@@ -22,30 +22,27 @@ pub(crate) fn is_scalable(kind: &KindName) -> bool {
 }
 
 /// Returns the number of replicas at which KEDA holds a paused workload.
-pub(crate) fn paused_replicas(object: &Value) -> Option<u64> {
+fn paused_replicas(object: &Value) -> Option<u64> {
     text(&object["metadata"]["annotations"]["autoscaling.keda.sh/paused-replicas"]).parse().ok()
 }
 
-/// Returns the workload that an autoscaler scales, with its least and its most replicas.
-pub(crate) fn scaling(name: &ObjectName, object: &Value) -> Option<(ObjectName, u64, u64)> {
+/// Returns the workload that an autoscaler scales, with its least replicas.
+pub(crate) fn scaling(name: &ObjectName, object: &Value) -> Option<(ObjectName, u64)> {
     let spec = &object["spec"];
     let number = |field: &str| spec[field].as_u64();
-    let (least, most) = match () {
-        () if is_horizontal(&name.kind) => {
-            (number("minReplicas").unwrap_or(1), number("maxReplicas")?)
+    let least = match () {
+        () if is_horizontal(&name.kind) => number("minReplicas").unwrap_or(1),
+        () if let Some(held) = paused_replicas(object) => held,
+        () if name.kind.is("keda.sh", "ScaledObject") => {
+            number("idleReplicaCount").or(number("minReplicaCount")).unwrap_or(0)
         }
-        () if let Some(held) = paused_replicas(object) => (held, held),
-        () if name.kind.is("keda.sh", "ScaledObject") => (
-            number("idleReplicaCount").or(number("minReplicaCount")).unwrap_or(0),
-            number("maxReplicaCount").unwrap_or(100),
-        ),
         () => return None,
     };
     let target = &spec["scaleTargetRef"];
     let group =
         target["apiVersion"].as_str().unwrap_or("apps/v1").split_once('/').map_or("", |it| it.0);
     let kind = KindName::new(group, target["kind"].as_str().unwrap_or("Deployment"));
-    Some((ObjectName { kind, name: text(&target["name"]).to_owned(), ..name.clone() }, least, most))
+    Some((ObjectName { kind, name: text(&target["name"]).to_owned(), ..name.clone() }, least))
 }
 
 /// Returns whether the autoscaler stopped its workload, rather than a user, if its status says so.

@@ -22,6 +22,7 @@ mod wait;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use backup::opened::{BackupReadError, OpenedBackup};
@@ -129,8 +130,12 @@ impl KubeOptions {
         self.reattaches_volumes || self.swapped.contains(claim)
     }
 
-    /// Returns a kubectl command for the target cluster. A team does not see the agent's settings.
     fn kubectl(&self, arguments: &str) -> String {
+        self.for_cluster(&format!("kubectl {arguments}"))
+    }
+
+    /// Points a command at the target cluster. A team does not see the agent's settings.
+    fn for_cluster(&self, command: &str) -> String {
         let KubeConnection { kubeconfig, context } = &self.connection;
         // Unlike the flag, the variable accepts a list of files.
         let variable = kubeconfig
@@ -139,7 +144,7 @@ impl KubeOptions {
         let flag = context.iter().map(|it| format!(" --context {}", quoted(it)));
         let (variable, flag): (String, String) =
             self.for_reader((variable.collect(), flag.collect()), Default::default());
-        format!("{variable}kubectl {arguments}{flag}")
+        format!("{variable}{command}{flag}")
     }
 
     /// Returns the wording of a hint for the caller. A team has fields instead of flags.
@@ -211,7 +216,7 @@ impl KubernetesTarget {
     ) -> Result<KubernetesRestore<'p>, RestoreError> {
         let (mut plan, kept_extras) = loop {
             let mut plan = planner::plan(backup, &options).await?;
-            consequences::check_writes(&mut plan, backup, &options, &BTreeSet::new()).await?;
+            consequences::check_writes(&mut plan, &options, &BTreeSet::new()).await;
             let kept_extras = prune::plan_extras(&mut plan, backup, &options, self.extras).await;
             // The workload of a pruned autoscaler needs its backed-up count, so plan again without it.
             let known = options.deleted.len();
@@ -224,7 +229,7 @@ impl KubernetesTarget {
                 break (plan, kept_extras);
             }
         };
-        consequences::reconcilers::retention::plan(&mut plan, backup, &options).await;
+        planner::volumes::safety::plan(&mut plan, backup, &options).await;
         Ok(KubernetesRestore { backup, kept_extras, plan, options, wait: self.wait, applied: None })
     }
 
@@ -266,6 +271,16 @@ pub struct KubernetesRestore<'p> {
 }
 
 impl KubernetesRestore<'_> {
+    /// Makes the volumes in reach safe. Only a user who accepts the loss of data continues without that.
+    async fn secure_volumes(&mut self) -> Result<(), RestoreError> {
+        let result = apply::reclaim_policies::secure_reach(&self.plan).await;
+        if result.is_err() && self.options.on_data_loss == DataLossPolicy::Allow {
+            self.plan.volumes.safety.has_failed = true;
+            return Ok(());
+        }
+        result
+    }
+
     /// Returns the note on the cluster key, if the plan restores it. `verb` sets the tense.
     fn cluster_key_note(&self, verb: &str) -> Option<String> {
         let secret = &self.plan.objects[self.plan.key_secret_index()?];
@@ -330,6 +345,7 @@ impl TargetRestore for KubernetesRestore<'_> {
             .chain(&self.plan.release_warnings)
             .cloned()
             .chain(self.plan.warnings.iter().cloned())
+            .chain(self.plan.volumes.safety.warning.clone())
             .chain(self.plan.validation.warnings.iter().cloned())
             .chain(self.cluster_key_note("will be"))
             .chain(self.plan.own_releases.notes.iter().cloned())
@@ -419,7 +435,7 @@ impl TargetRestore for KubernetesRestore<'_> {
         Box::pin(async move {
             self.plan.api.write_log = Some(writes);
             self.plan.volumes.early = apply::retain_doomed(&self.plan).await;
-            Ok(())
+            self.secure_volumes().await
         })
     }
 
@@ -453,6 +469,10 @@ impl TargetRestore for KubernetesRestore<'_> {
     fn apply<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, ()> {
         Box::pin(async move {
             self.plan.api.write_log = Some(run.writes.clone());
+            if !self.plan.volumes.safety.reach.is_empty() {
+                run.check_fence().await?;
+                self.secure_volumes().await?;
+            }
             let mut applied =
                 apply::apply(&self.plan, self.options.on_conflict, false, run).await?;
             self.plan.volumes.endangered.retain(|name, _| !applied.volumes.retained.contains(name));
@@ -498,6 +518,17 @@ impl TargetRestore for KubernetesRestore<'_> {
                 report.notes.extend(self.cluster_key_note("was"));
             }
             report.notes.extend_from_slice(&self.plan.own_releases.notes);
+            let safety = &self.plan.volumes.safety;
+            if safety.has_failed {
+                report.notes.push("Some volumes could not be protected first.".to_owned());
+            }
+            if safety.has_retained.load(Ordering::Relaxed) {
+                report.notes.push(format!(
+                    "Volumes were set to Retain. Once their PVCs are in use and no deletion is pending, put \
+                     their reclaim policies back with `{}`.",
+                    self.options.for_cluster("strongroom volumes put-back")
+                ));
+            }
             Ok(report)
         })
     }

@@ -71,6 +71,12 @@ pub(crate) async fn plan_in_namespace<'p>(
 }
 
 impl KubernetesRestore<'_> {
+    /// Returns the paths of the written objects, if only a cluster admin can make that safe.
+    pub(crate) fn paths_for_admin(&self) -> Option<Vec<String>> {
+        let written = self.plan.objects.iter().filter(|it| it.is_written_or_resumed());
+        self.plan.volumes.safety.needs_admin.then(|| written.map(|it| it.path.clone()).collect())
+    }
+
     /// Adds a warning to the plan.
     pub(crate) fn warn(&mut self, warning: &str) {
         self.plan.warnings.push(warning.to_owned());

@@ -101,8 +101,6 @@ pub(super) struct TargetDetails {
     pub(super) is_released: bool,
     /// The object with server defaults applied, if those were computed.
     pub(super) with_defaults: Option<Arc<Zeroizing<Vec<u8>>>>,
-    /// Whether the live object has Helm's mark `keep`, and the backed-up one does not.
-    pub(super) has_gained_keep: bool,
     /// Whether this is a token Secret that the cluster regenerates.
     pub(super) needs_new_token: bool,
     /// The JSON pointer to the replica count, if a live autoscaler manages it.
@@ -518,8 +516,6 @@ pub(super) enum DeletionTime {
     Last,
     /// The cluster deletes it once one of its causes is written or deleted.
     WithCause,
-    /// Like `WithCause`, but that is up to an operator or an autoscaler.
-    PossiblyWithCause,
     /// The cluster deletes it if its cause has to be recreated.
     WithRecreation,
 }

@@ -1,10 +1,16 @@
 //! The part of a plan that keeps existing volumes from being erased, and returns them to their PVCs.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::AtomicBool;
 
 use backup::restore::{Failure, PlannedItemView, RestoreAction};
+use serde_json::Value;
 
-use super::plan::{ActionGround, KubePlan, PlannedObject};
+use super::plan::{ActionGround, DeletionTime, KubePlan, PlannedDeletion, PlannedObject};
+use super::rules::reach::{self, Reach};
+use crate::api::ApiFailure;
+use crate::api::list::{ListSelector, Lister};
+use crate::objects::json_fields::text;
 use crate::objects::name::{KindName, ObjectName};
 
 #[derive(Default)]
@@ -13,9 +19,7 @@ pub(super) struct VolumePlan {
     pub(super) steps: BTreeMap<String, VolumeStep>,
     /// The PVC of each volume that an unfinished deletion would erase.
     pub(super) endangered: BTreeMap<String, ObjectName>,
-    /// The volumes that a reconciler could erase in response to a write of one of the `triggers`.
-    pub(super) exposed: BTreeSet<String>,
-    pub(super) triggers: BTreeSet<ObjectName>,
+    pub(super) safety: VolumeSafety,
     /// The new PVCs whose volumes cannot be read, and so are not reserved for them.
     pub(super) unchecked: BTreeSet<ObjectName>,
     /// The PVCs that are replaced to bind them to their earlier volumes, grouped by workload.
@@ -24,11 +28,28 @@ pub(super) struct VolumePlan {
     pub(super) early: VolumeResults,
 }
 
+/// The step that makes volumes safe before anything else is changed.
+#[derive(Default)]
+pub(super) struct VolumeSafety {
+    /// Empty if the caller may not patch volumes.
+    pub(super) reach: Reach,
+    /// Whether the volume guard's policy is in force.
+    pub(super) is_guarded: bool,
+    /// Whether the plan writes a resource of Flux or Argo CD without the guard, which a team may not.
+    pub(super) needs_admin: bool,
+    /// The plan's line about this step.
+    pub(super) warning: Option<String>,
+    /// Whether the restore leaves volumes with `Retain` in place of their own policy.
+    pub(super) has_retained: AtomicBool,
+    /// Whether the step failed, and the user has accepted that.
+    pub(super) has_failed: bool,
+}
+
 /// The changes to one existing volume.
 pub(super) struct VolumeStep {
     pub(super) volume: String,
     pub(super) claim: ObjectName,
-    /// Whether a deletion that has already begun, or a reconciler's response, could reclaim the volume.
+    /// Whether a deletion that has already begun could reclaim the volume.
     pub(super) is_doomed: bool,
     /// Whether the volume is reserved for the PVC. Otherwise it is only retained.
     pub(super) attaches: bool,
@@ -43,6 +64,21 @@ pub(super) fn volume_name(name: &str) -> ObjectName {
 }
 
 impl KubePlan {
+    pub(super) async fn list_volumes(&self) -> Result<Vec<Value>, ApiFailure> {
+        let kind = self.kinds.get(&volume_name("").kind).ok_or(ApiFailure::NotFound)?;
+        Lister::new(&self.observer, kind, ListSelector::default()).collect().await
+    }
+
+    /// Returns the patch that an existing volume needs before anything else is changed.
+    pub(super) fn precaution_for(&self, volume: &Value) -> Option<Value> {
+        let safety = Some(&self.volumes.safety).filter(|it| it.reach.covers(volume))?;
+        let patch = reach::precaution(volume, safety.is_guarded, jiff::Timestamp::now())?;
+        // The user has accepted the loss of a volume whose deletion the plan shows.
+        let name = volume_name(text(&volume["metadata"]["name"]));
+        let is_lost = |it: &PlannedDeletion| it.time == DeletionTime::WithCause && it.name == name;
+        (!self.deletions.iter().any(is_lost)).then_some(patch)
+    }
+
     /// Returns the PVC of a step, unless the restore leaves it alone.
     pub(super) fn restored_claim(&self, step: &VolumeStep) -> Option<&PlannedObject> {
         let claim = &self.objects[self.index_of(&step.claim)?];

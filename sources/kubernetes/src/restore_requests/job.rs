@@ -273,6 +273,14 @@ impl RequestJob<'_> {
             (&self.context.connection, [self.key.namespace.as_str(), ACCOUNT]);
         let mut objects =
             plan_in_namespace(&self.api, connection, account, backup, options).await?;
+        if let Some(paths) = objects.paths_for_admin() {
+            let step = admin_step(&backup.info().id().to_string(), &paths, self.spec);
+            let message = format!(
+                "The request would write a resource of Flux or Argo CD, which can respond by deleting PVCs, and \
+                 the volume guard is not in force. {step}"
+            );
+            return Err(Refusal::new("DataLoss", Code::Conflict, message));
+        }
         // Nearly every namespace has objects that the account may not read, such as its RoleBindings.
         // They are a problem only if they have changed.
         let is_unchanged = |path: &[u8]| {

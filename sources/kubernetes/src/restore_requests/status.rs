@@ -284,12 +284,8 @@ impl RestoreStatus {
                  If the admin does that, skip the following steps for those objects."
             )
         });
-        // A conflict is not solved by an admin's permissions.
-        let mut exposing = self.advice.items(FailureReason::DataLoss);
-        exposing.retain(|it| self.failed.contains(it.as_bytes()));
-        let retention = (!exposing.is_empty()).then(|| admin_step(backup, &exposing, spec));
         let steps = steps.lines().filter(|step| !self.precautions.iter().any(|it| it == step));
-        account.into_iter().chain(retention).chain(steps.map(sentence)).collect()
+        account.into_iter().chain(steps.map(sentence)).collect()
     }
 
     /// Returns the message of the Event for a finished request. It names no object. Nothing else

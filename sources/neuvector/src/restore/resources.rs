@@ -348,7 +348,8 @@ impl NeuVectorResources<'_> {
             self.reversals.borrow_mut().entry(path).or_insert_with_key(|it| reversal(it, saved));
         }
         objects.apply(run).await?;
-        let mut items = objects.compare(run).await?.items;
+        let TargetReport { mut items, notes, .. } = objects.compare(run).await?;
+        report.notes.extend(notes);
         items.retain(|item| !matches!(item.outcome, ItemOutcome::Unchanged | ItemOutcome::Skipped));
         report.items.extend(items);
         Ok(())

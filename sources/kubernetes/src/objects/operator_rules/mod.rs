@@ -11,7 +11,7 @@ use serde_json::{Map, Value};
 use serde_saphyr::Spanned;
 
 use crate::objects::json_fields;
-use crate::objects::name::KindName;
+use crate::objects::name::{ANY_KIND, KindName};
 use crate::objects::yaml_file::{self, YamlFileError};
 
 pub(crate) static BUILT_IN: LazyLock<OperatorRules> = LazyLock::new(|| {
@@ -50,6 +50,7 @@ pub(crate) struct OperatorRule {
     pub namespace_references: Vec<String>,
     pub images: Vec<String>,
     pub storage_classes: Vec<String>,
+    pub gitops: bool,
     #[serde(skip)]
     pub is_from_user: bool,
 }
@@ -110,10 +111,9 @@ fn is_same_value(left: &Value, right: &Value) -> bool {
 impl OperatorRule {
     fn matches_kind(&self, kind: &KindName) -> bool {
         let group = if kind.group.is_empty() { "core" } else { &kind.group };
-        self.kinds
-            .iter()
-            .filter_map(|it| it.strip_prefix(group)?.strip_prefix('/'))
-            .any(|name| name == "*" || name.eq_ignore_ascii_case(&kind.kind))
+        self.kinds.iter().filter_map(|it| it.strip_prefix(group)?.strip_prefix('/')).any(|name| {
+            name == "*" || kind.kind == ANY_KIND || name.eq_ignore_ascii_case(&kind.kind)
+        })
     }
 
     fn validate(&self) -> Result<(), String> {
@@ -229,6 +229,11 @@ impl OperatorRules {
         })
     }
 
+    /// Returns whether a kind belongs to a GitOps tool. A group that is not responding has every kind.
+    pub(crate) fn is_gitops(&self, kind: &KindName) -> bool {
+        self.0.iter().any(|rule| rule.gitops && rule.matches_kind(kind))
+    }
+
     /// Returns whether a rule may keep part of the status of this kind.
     pub(crate) fn keeps_status_of(&self, kind: &KindName) -> bool {
         self.0.iter().any(|rule| !rule.keep_status.is_empty() && rule.matches_kind(kind))
@@ -296,6 +301,19 @@ mod tests {
         };
         assert_eq!(kept("helm.toolkit.fluxcd.io", "HelmRelease").as_ref(), Some(&status));
         assert_eq!(kept("kustomize.toolkit.fluxcd.io", "Kustomization"), None);
+    }
+
+    #[test]
+    fn gitops_kinds_include_unavailable_groups() {
+        for (group, kind, expected) in [
+            ("helm.toolkit.fluxcd.io", "HelmRelease", true),
+            ("argoproj.io", "Application", true),
+            ("argoproj.io", ANY_KIND, true),
+            ("argoproj.io", "Rollout", false),
+            ("metrics.k8s.io", ANY_KIND, false),
+        ] {
+            assert_eq!(BUILT_IN.is_gitops(&KindName::new(group, kind)), expected, "{group}/{kind}");
+        }
     }
 
     #[test]

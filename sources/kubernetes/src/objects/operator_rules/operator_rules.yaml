@@ -178,6 +178,22 @@ rules:
     keep_paused: true
     warn: it may manage the original's resources; check its target namespace before you resume it
 
+  # These tools can respond to any change by deleting PVCs in any namespace. Argo Rollouts and Argo Workflows
+  # share Argo CD's API group.
+  - name: gitops-tools
+    kinds:
+      - argoproj.io/Application
+      - argoproj.io/ApplicationSet
+      - argoproj.io/AppProject
+      - fluxcd.controlplane.io/*
+      - helm.toolkit.fluxcd.io/*
+      - image.toolkit.fluxcd.io/*
+      - kustomize.toolkit.fluxcd.io/*
+      - notification.toolkit.fluxcd.io/*
+      - source.extensions.fluxcd.io/*
+      - source.toolkit.fluxcd.io/*
+    gitops: true
+
   # Cluster API: the steps of `clusterctl move`, which restores no status.
   - name: cluster-api-clusters
     kinds: [cluster.x-k8s.io/Cluster]

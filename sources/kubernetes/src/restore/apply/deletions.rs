@@ -45,12 +45,7 @@ impl PlannedDeletion {
 
     /// Returns whether the cluster deletes the object, rather than the restore.
     pub(crate) const fn is_indirect(&self) -> bool {
-        matches!(
-            self.time,
-            DeletionTime::WithCause
-                | DeletionTime::PossiblyWithCause
-                | DeletionTime::WithRecreation
-        )
+        matches!(self.time, DeletionTime::WithCause | DeletionTime::WithRecreation)
     }
 
     /// Returns whether one of the deletion's causes was written, or is among the `deleted` paths.
@@ -182,7 +177,6 @@ impl DeletionResults {
         let deleted: HashSet<String> = self.deleted.iter().cloned().collect();
         for deletion in plan.deletions.iter().filter(|deletion| deletion.is_indirect()) {
             match deletion.is_caused(plan, done, &deleted) {
-                true if deletion.time == DeletionTime::PossiblyWithCause => {}
                 true => self.deleted.push(deletion.name.to_string()),
                 false => self.fail(
                     deletion,

@@ -13,7 +13,7 @@ mod idle_autoscalers;
 mod owners;
 pub(crate) mod pause;
 mod prerequisites;
-mod reclaim_policies;
+pub(super) mod reclaim_policies;
 mod recreate;
 pub(crate) mod recreate_journal;
 pub(crate) mod rejections;
@@ -126,7 +126,6 @@ pub(super) async fn apply(
                 let (work, object) = (&work, &plan.objects[index]);
                 let missing = missing.as_ref().filter(|_| object.action.writes());
                 let withheld = missing.and_then(|missing| missing.withhold(object));
-                let withheld = withheld.or_else(|| work.withhold_restart(object));
                 async move {
                     let done = match withheld {
                         Some(result) => result,

@@ -1,136 +1,107 @@
-//! Puts back the reclaim policies that a restore replaced with `Retain`.
-//!
-//! Whatever deleted a PVC once may delete it again, so a volume keeps `Retain` in case of doubt.
+//! Makes the volumes in a plan's reach safe, and puts back the reclaim policies of rescued volumes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 
-use backup::restore::{FailureReason, ItemOutcome};
+use backup::restore::{ConflictPolicy, FailureReason, ItemOutcome, RestoreError};
 use futures::{StreamExt, stream};
+use jiff::Timestamp;
+use proto_types::Code;
 use serde_json::Value;
 
 use super::rejections::describe_failure;
+use super::volume_steps::{StepFailure, step_failure};
 use super::{MAX_CONCURRENT_WRITES, ObjectResult, PlanExecutor};
 use crate::api::ApiFailure;
-use crate::objects::autoscaler;
 use crate::objects::json_fields::text;
-use crate::objects::name::{KindName, ObjectName};
-use crate::objects::stateful_set::{claim_prefixes, ordinal, ordinals, retention};
-use crate::restore::rules::volume::is_tracked;
-use crate::restore::rules::{decide, order, reclaim};
-use crate::restore::volume_plan::VolumeStep;
+use crate::objects::name::ObjectName;
+use crate::restore::plan::KubePlan;
+use crate::restore::rules::{reach, reclaim};
+use crate::restore::volume_plan::{VolumeStep, volume_name};
+use crate::volume_guard::requests::is_in_force;
+
+/// Makes every volume in reach safe (invariant P2). Lists them again, because some may be new.
+pub(in crate::restore) async fn secure_reach(plan: &KubePlan) -> Result<(), RestoreError> {
+    if plan.volumes.safety.reach.is_empty() {
+        return Ok(());
+    }
+    // Its notes are discarded, because the report has one line for all volumes.
+    let work = PlanExecutor::new(plan, ConflictPolicy::Fail, false);
+    work.secure_all().await.map_err(|(failure, note)| {
+        let source = format!("{note}; no other object was changed").into();
+        let remedy = Some("to continue although volumes may be erased, add --allow-data-loss");
+        RestoreError::Target { code: Code::Conflict, remedy, source }.because(failure)
+    })
+}
 
 impl PlanExecutor<'_> {
+    async fn secure_all(&self) -> Result<(), StepFailure> {
+        let listed = self.plan.list_volumes().await;
+        let mut volumes = listed.map_err(|it| step_failure("list the volumes", &it))?;
+        volumes.retain(|it| self.plan.precaution_for(it).is_some());
+        let patches = Vec::from_iter(volumes.iter().map(|it| self.secure(it)));
+        let results: Vec<_> = stream::iter(patches).buffered(MAX_CONCURRENT_WRITES).collect().await;
+        results.into_iter().collect()
+    }
+
+    async fn secure(&self, volume: &Value) -> Result<(), StepFailure> {
+        let name = text(&volume["metadata"]["name"]);
+        let decide = |live: &Value| Some((self.plan.precaution_for(live)?, String::new()));
+        let live = match self.patch_volume(name, decide).await {
+            Err(ApiFailure::NotFound) => return Ok(()),
+            live => live.map_err(|it| step_failure(&format!("protect the volume {name}"), &it))?,
+        };
+        if self.plan.precaution_for(&live).is_some() {
+            let note = format!("a webhook keeps the volume {name} from being protected");
+            return Err((FailureReason::Overridden.into(), note));
+        }
+        let has_retained = &self.plan.volumes.safety.has_retained;
+        has_retained.fetch_or(reclaim::is_retained(&live), Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Whatever deleted a PVC once may delete it again, so only a guarded volume gets `Delete` back.
     pub(super) async fn put_back_policies(&self, done: &BTreeMap<usize, ObjectResult>) {
         let outcome = |name: &ObjectName| Some(done.get(&self.plan.index_of(name)?)?.outcome);
         let is_restored = |name: &ObjectName| {
             outcome(name).is_some_and(|it| !it.is_bad() && it != ItemOutcome::Skipped)
         };
-        let is_unchanged = |name: &ObjectName| outcome(name) == Some(ItemOutcome::Unchanged);
         let steps = self.plan.volumes.steps.values().filter(|it| it.puts_back && !self.dry_run);
         let steps: Vec<&VolumeStep> = steps.filter(|it| is_restored(&it.claim)).collect();
-        let graph = self.plan.survey(&steps.iter().map(|it| it.claim.clone()).collect()).await;
-        let terminating: Vec<&ObjectName> = graph.terminating().collect();
-        let mut sets = BTreeMap::new();
-        for namespace in BTreeSet::from_iter(steps.iter().map(|it| it.claim.namespace.as_deref())) {
-            sets.insert(
-                namespace,
-                self.plan.list_live(&KindName::new("apps", "StatefulSet"), namespace).await,
-            );
-        }
         let finished =
             stream::iter(steps).for_each_concurrent(MAX_CONCURRENT_WRITES, async |step| {
-                let sets = &sets[&step.claim.namespace.as_deref()];
                 let claim =
                     self.wait_until_bound(&step.claim, &step.volume).await.unwrap_or_default();
-                let doubt = match sets {
-                    Ok(sets) => {
-                        self.doubt((&step.claim, &claim), sets, &terminating, is_unchanged).await
-                    }
-                    Err(failure) => Some(describe_failure(failure)),
+                let is_guarded = match self.read(&volume_name(&step.volume)).await {
+                    Ok(volume) => is_in_force(self.api, &volume).await == Ok(true),
+                    Err(_) => false,
                 };
                 let decide = |live: &Value| {
-                    reclaim::earlier_policy(live, &claim).filter(|_| doubt.is_none())
-                };
-                let cause = match self.patch_volume(&step.volume, decide).await {
-                    Ok(live) if !reclaim::is_retained(&live) => return,
-                    Ok(_) => doubt.unwrap_or_else(|| "it is not bound yet".to_owned()),
-                    Err(ApiFailure::NotFound) => {
-                        let note = "the cluster deleted it before it was bound".to_owned();
-                        return self.note_volume(
-                            &step.volume,
-                            note,
-                            Some(FailureReason::Unrestorable.into()),
-                        );
+                    let (mut patch, note) = reclaim::earlier_policy(live, &claim)?;
+                    if let Some(marks) = reach::guard_marks(live, Timestamp::now()) {
+                        json_patch::merge(&mut patch, &marks);
                     }
-                    Err(failure) => describe_failure(&failure),
+                    let is_safe = is_guarded && patch["spec"][reclaim::POLICY] == "Delete";
+                    is_safe.then_some((patch, note))
                 };
-                self.note_volume(
-                    &step.volume,
-                    format!("it keeps the reclaim policy Retain: {cause}"),
-                    None,
-                );
+                let (note, failure) = match self.patch_volume(&step.volume, decide).await {
+                    Ok(live) if !reclaim::is_retained(&live) => return,
+                    Ok(live) if reclaim::is_bound(&live, &claim) => {
+                        let has_retained = &self.plan.volumes.safety.has_retained;
+                        return has_retained.store(true, Ordering::Relaxed);
+                    }
+                    Ok(_) => ("it is not bound yet, and keeps the policy Retain".to_owned(), None),
+                    Err(ApiFailure::NotFound) => (
+                        "the cluster deleted it before it was bound".to_owned(),
+                        Some(FailureReason::Unrestorable.into()),
+                    ),
+                    Err(failure) => (
+                        format!("it keeps the policy Retain: {}", describe_failure(&failure)),
+                        None,
+                    ),
+                };
+                self.note_volume(&step.volume, note, failure);
             });
         finished.await;
-    }
-
-    /// Returns why a PVC may be deleted again. `sets` are the StatefulSets in its namespace.
-    async fn doubt(
-        &self,
-        (name, claim): (&ObjectName, &Value),
-        sets: &[Value],
-        terminating: &[&ObjectName],
-        is_unchanged: impl Fn(&ObjectName) -> bool,
-    ) -> Option<String> {
-        let is_other = |it: &&ObjectName| {
-            it.namespace == name.namespace && !decide::is_pod(it) && !decide::is_claim(it)
-        };
-        if let Some(other) = terminating.iter().copied().find(is_other) {
-            return Some(format!("{other} is still being deleted"));
-        }
-        let set = sets
-            .iter()
-            .find_map(|it| Some((it, ordinal(&name.name, &Vec::from_iter(claim_prefixes(it)))?)));
-        if let Some((set, ordinal)) = set.filter(|(set, ordinal)| !ordinals(set).contains(ordinal))
-        {
-            return Some(format!(
-                "the StatefulSet {} has no replica {ordinal}",
-                text(&set["metadata"]["name"])
-            ));
-        }
-        if let Some((set, ordinal)) =
-            set.filter(|it| retention(it.0, "whenScaled") == Some("Delete"))
-        {
-            let kind = KindName::new("autoscaling", "HorizontalPodAutoscaler");
-            let autoscalers = self.plan.list_live(&kind, name.namespace.as_deref()).await;
-            let may_remove = |it: &Value| {
-                autoscaler::scaling(&ObjectName { kind: kind.clone(), ..name.clone() }, it)
-                    .is_some_and(|(target, least, _)| {
-                        target.name == set["metadata"]["name"]
-                            && ordinals(set).start + least <= ordinal
-                    })
-            };
-            if !autoscalers.is_ok_and(|all| !all.iter().any(may_remove)) {
-                return Some(format!("an autoscaler may remove replica {ordinal}"));
-            }
-        }
-        let users = || set.map(|it| it.0).into_iter().chain([claim]);
-        let mut owners =
-            users().flat_map(|it| order::owners(name, it)).filter(|it| it.kind.is_extension());
-        // Each owner is listed with both scopes.
-        let is_cluster_scoped =
-            |it: &ObjectName| self.plan.kinds.get(&it.kind).is_some_and(|kind| !kind.namespaced);
-        let is_settled = |owner: &ObjectName| is_unchanged(owner) && is_unchanged(name);
-        if let Some(owner) =
-            owners.find(|it| is_cluster_scoped(it) == it.namespace.is_none() && !is_settled(it))
-        {
-            return Some(format!(
-                "the operator of {owner} may delete the PVC again, until a later restore finds both unchanged"
-            ));
-        }
-        let namespace = self.read(&name.namespace_name()?).await.unwrap_or_default();
-        users()
-            .chain([&namespace])
-            .any(is_tracked)
-            .then(|| "Argo CD or Flux may delete its PVC again".to_owned())
     }
 }

@@ -4,22 +4,18 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use ::kube::api::{Patch, PatchParams, Request};
-use backup::restore::{
-    Failure, FailureReason, ItemOutcome, ItemReport, RestoreAction, TargetReport,
-};
+use backup::restore::{Failure, FailureReason, ItemOutcome, ItemReport, TargetReport};
 use futures::{StreamExt, stream};
 use proto_types::lock;
 use serde_json::Value;
 
 use super::rejections::{classify, describe_failure};
 use super::writer::CONFLICTS_MAX;
-use super::{MAX_CONCURRENT_WRITES, ObjectResult, POLL_INTERVAL, PlanExecutor};
+use super::{MAX_CONCURRENT_WRITES, POLL_INTERVAL, PlanExecutor};
 use crate::api::ApiFailure;
 use crate::objects::name::ObjectName;
-use crate::restore::plan::PlannedObject;
-use crate::restore::rules::decide;
 use crate::restore::rules::reclaim::{self, VolumePatch};
-use crate::restore::volume_plan::{VolumePlan, VolumeResults, VolumeStep, volume_name};
+use crate::restore::volume_plan::{VolumeResults, VolumeStep, volume_name};
 
 /// The field manager of these patches. Unlike the restore's own, it keeps its fields.
 const MANAGER: &str = "strongroom-volumes";
@@ -192,26 +188,6 @@ impl PlanExecutor<'_> {
             }
         });
         rescued.await;
-    }
-
-    /// Returns the result for an object that is not written, because the response of its pods or of a
-    /// reconciler could erase a volume that could not be retained.
-    pub(super) fn withhold_restart(&self, object: &PlannedObject) -> Option<ObjectResult> {
-        let VolumePlan { endangered, exposed, triggers, .. } = &self.plan.volumes;
-        let restarts =
-            object.action == RestoreAction::Overwrite && decide::may_run_pods(&object.name);
-        let is_trigger = object.is_written_or_resumed() && triggers.contains(&object.name);
-        let held = endangered.iter().filter(|(_, claim)| {
-            is_trigger || restarts && claim.namespace == object.name.namespace
-        });
-        let mut volumes = held.map(|it| it.0).chain(exposed.iter().filter(|_| is_trigger));
-        let volume =
-            volumes.find(|it| !self.dry_run && !lock(&self.volumes).retained.contains(*it))?;
-        let step = format!("have the volume {volume} set to Retain");
-        let cause =
-            if is_trigger { "the response of Flux or Argo CD" } else { "a restart of its pods" };
-        let note = format!("withheld because {cause} could erase the volume {volume}");
-        Some(ObjectResult::failed(FailureReason::Blocked.with_step(step), note))
     }
 
     /// Waits until a PVC is bound to this volume, and returns it.

@@ -1,4 +1,4 @@
-//! The last stage of planning: predicts the cluster's response to the writes and
+//! The last stage of planning: finds Kubernetes' own response to the writes and
 //! deletions of a restore, a prune or an undo.
 //!
 //! Each object that will be deleted or lose fields is added to the plan, so that it is shown and
@@ -8,29 +8,25 @@ pub(crate) mod deletion_rules;
 #[cfg(test)]
 mod deletion_rules_tests;
 pub(crate) mod ownership;
-pub(crate) mod reconcilers;
-pub(crate) mod scale_down;
-mod scaled_sets;
+mod rendered_secrets;
+mod scale_down;
 mod schema_change;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-use backup::opened::OpenedBackup;
 use backup::restore::{ConflictPolicy, FailureReason, RestoreAction};
 use futures::{StreamExt, stream};
 use serde_json::{Value, json};
 
 use self::deletion_rules::{DeletionProposal, DeletionRules, is_container};
 use self::ownership::{OwnershipGraph, may_be_dependent};
-use self::reconcilers::Reconcilers;
-use self::scaled_sets::ScaledSets;
+use super::KubeOptions;
 use super::apply::rejections::describe_failure;
 use super::apply::related_objects;
 use super::plan::join_names;
 use super::plan::{ActionGround, DeletionTime, KubePlan, PlannedDeletion, PrunedObject};
 use super::planner::own_permissions::CallerIdentity;
-use super::rules::decide;
-use super::{KubeOptions, KubeRestoreError};
+use super::rules::{decide, reach};
 use crate::api::ApiFailure;
 use crate::api::list::{ListSelector, Lister};
 use crate::objects::name::{KindName, ObjectName};
@@ -60,8 +56,6 @@ impl DataLossPolicy {
 struct DataLoss {
     /// Completes the sentence "the cluster would ...".
     description: String,
-    /// Whether it is up to an operator or an autoscaler.
-    is_uncertain: bool,
     claims: Vec<ObjectName>,
     pruned: Vec<PrunedObject>,
     /// Lists every loss, if the description is shortened.
@@ -189,12 +183,9 @@ pub(super) async fn deleted_before_pruning(
 /// Adds the consequences of the plan's writes. `proposed` are deletions that may follow them.
 pub(super) async fn check_writes(
     plan: &mut KubePlan,
-    backup: &OpenedBackup,
     options: &KubeOptions,
     proposed: &BTreeSet<ObjectName>,
-) -> Result<(), KubeRestoreError> {
-    let sets = ScaledSets::survey(plan, backup, options).await?;
-    let reconcilers = Box::pin(Reconcilers::survey(plan, backup, options)).await?;
+) {
     for index in 0..plan.objects.len() {
         let object = &plan.objects[index];
         if !object.action.writes() && object.action != RestoreAction::Conflict {
@@ -202,25 +193,15 @@ pub(super) async fn check_writes(
         }
         let loss = match object.name.kind.is_crd() {
             true => schema_change::pruned_objects(plan, index, proposed).await,
-            false => {
-                let mut effect = sets.effect_of(object);
-                reconcilers.add_effect(object, &mut effect);
-                effect.scalings.extend(scaled_sets::by_autoscaler(plan, backup, object).await);
-                let loss = scale_down::deleted_claims(plan, &effect).await;
-                let warning =
-                    effect.warning.filter(|it| loss.is_none() && !plan.warnings.contains(it));
-                plan.warnings.extend(warning);
-                loss
-            }
+            false => scale_down::deleted_claims(plan, object).await,
         };
         if let Some(loss) = loss {
             handle_data_loss(plan, index, loss, options).await;
         }
     }
-    plan.warnings.extend(reconcilers::rendered_secrets_warning(plan));
+    plan.warnings.extend(rendered_secrets::warning(plan));
     related_objects::add_to_plan(plan, options).await;
     check_cascades(plan, options).await;
-    Ok(())
 }
 
 async fn handle_data_loss(
@@ -229,11 +210,10 @@ async fn handle_data_loss(
     loss: DataLoss,
     options: &KubeOptions,
 ) {
-    let DataLoss { description, is_uncertain, claims, pruned, warnings } = loss;
+    let DataLoss { description, claims, pruned, warnings } = loss;
     let name = plan.objects[index].name.clone();
     let reason = format!(
-        "the cluster {} {description}{}",
-        if is_uncertain { "could" } else { "would" },
+        "the cluster would {description}{}",
         options.for_reader("; this needs --allow-data-loss", "")
     );
     let (ground, action, reason) = match options.on_data_loss {
@@ -243,17 +223,13 @@ async fn handle_data_loss(
             (ActionGround::DataLoss, RestoreAction::Skip, reason)
         }
         DataLossPolicy::Allow => {
-            let (time, verb, effect) = match is_uncertain {
-                true => (DeletionTime::PossiblyWithCause, "may", "the cluster may delete"),
-                false => (DeletionTime::WithCause, "will", "Kubernetes deletes"),
-            };
-            let reason = format!("{effect} it, with its data, once {name} is written");
-            match plan.indirect_deletions(claims, (&name, time), &reason).await {
+            let reason = format!("Kubernetes deletes it, with its data, once {name} is written");
+            match plan.indirect_deletions(claims, (&name, DeletionTime::WithCause), &reason).await {
                 Ok(deletions) => {
                     plan.add_deletions(deletions);
                     plan.pruned_objects.extend(pruned);
                     plan.warnings.extend(warnings);
-                    plan.objects[index].reason += &format!("; the cluster {verb} {description}");
+                    plan.objects[index].reason += &format!("; the cluster will {description}");
                     return;
                 }
                 Err(reason) => return plan.objects[index].refuse(FailureReason::Blocked, reason),
@@ -384,12 +360,14 @@ pub(super) async fn check_deletions(
 pub(super) async fn harmless_to_delete(
     plan: &KubePlan,
     mut names: BTreeSet<ObjectName>,
+    has_gitops: bool,
 ) -> BTreeSet<ObjectName> {
     // An operator may delete anything when its custom resource is deleted.
     names.retain(|it| {
         !it.kind.is_extension() && !is_container(&it.kind) && !it.kind.is("apps", "StatefulSet")
     });
-    Box::pin(reconcilers::remove_inputs(plan, &mut names)).await;
+    // Flux or Argo CD may prune once their values are gone.
+    names.retain(|it| !has_gitops || !reach::is_plain_data(it));
     let graph = plan.survey(&names).await;
     let is_harmless = |name: &ObjectName| {
         graph.uid(name).is_some()

@@ -237,20 +237,13 @@ impl OwnershipGraph {
         self.nodes.get(name).is_some_and(|node| node.is_terminating)
     }
 
-    pub(crate) fn terminating(&self) -> impl Iterator<Item = &ObjectName> {
-        self.nodes.iter().filter(|(_, node)| node.is_terminating).map(|(name, _)| name)
-    }
-
     /// Returns a terminating PVC that the object's pods may be holding.
     pub(super) fn held_claim(&self, name: &ObjectName) -> Option<ObjectName> {
         let mut claims = self.claims_in(&name.namespace).filter(|_| decide::may_run_pods(name));
         claims.find(|claim| self.is_terminating(claim)).cloned()
     }
 
-    pub(crate) fn claims_in(
-        &self,
-        namespace: &Option<String>,
-    ) -> impl Iterator<Item = &ObjectName> {
+    fn claims_in(&self, namespace: &Option<String>) -> impl Iterator<Item = &ObjectName> {
         self.claims.get(namespace).into_iter().flatten()
     }
 

@@ -186,7 +186,8 @@ impl<'a> ObjectAdapter<'a> {
         notes: &mut Vec<String>,
     ) -> Result<(), KubeRestoreError> {
         // A built-in rule that names images or classes counts only where a mapping uses it.
-        if rule.is_from_user || rule.images.is_empty() && rule.storage_classes.is_empty() {
+        let is_listed = rule.images.is_empty() && rule.storage_classes.is_empty() && !rule.gitops;
+        if rule.is_from_user || is_listed {
             adapted.rules.push(rule.name.clone());
         }
         adapted.skip = adapted

@@ -26,7 +26,7 @@ pub(super) async fn keep_replicas(
 ) {
     let (autoscalers, unlisted) = list_autoscalers(plan).await;
     for (name, live) in autoscalers {
-        let Some((workload, least, _)) = autoscaler::scaling(&name, &live) else { continue };
+        let Some((workload, least)) = autoscaler::scaling(&name, &live) else { continue };
         let planned = plan.index_of(&name).map(|at| plan.objects[at].value());
         let retargeted = planned.and_then(|it| autoscaler::scaling(&name, &it));
         let stays = retargeted.is_none_or(|it| it.0 == workload)

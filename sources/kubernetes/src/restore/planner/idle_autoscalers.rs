@@ -40,7 +40,7 @@ pub(super) async fn find(
     autoscalers.extend(written.map(|it| (it.name.clone(), it.value())));
     let recorded = read_backed_up(backup, options, |name| autoscalers.contains_key(name)).await?;
     let idle = autoscalers.into_iter().filter_map(|(name, object)| {
-        let (workload, least, _) = autoscaler::scaling(&name, &object)?;
+        let (workload, least) = autoscaler::scaling(&name, &object)?;
         let was_idle = recorded.get(&name).and_then(autoscaler::is_idle);
         (least == 0 && was_idle != Some(false)).then_some(IdleAutoscaler {
             name,

@@ -10,6 +10,7 @@ pub(crate) mod label_query;
 pub(crate) mod legacy_addresses;
 pub(crate) mod namespace_mapping;
 pub(crate) mod order;
+pub(crate) mod reach;
 pub(crate) mod reclaim;
 pub(crate) mod schema_defaults;
 pub(crate) mod user_changes;

@@ -5,7 +5,7 @@
 use serde_json::{Value, json};
 
 use super::assigned_fields;
-use crate::objects::json_fields::{self, elements, text};
+use crate::objects::json_fields::{self, text};
 use crate::objects::name::KindName;
 use crate::objects::quantity::bytes;
 
@@ -38,31 +38,6 @@ fn protections(object: &Value) -> Vec<(&'static str, &'static str, &str)> {
         }
     }
     found
-}
-
-/// Returns whether the tool whose marks have this prefix does not prune the object.
-pub(crate) fn is_protected(object: &Value, prefix: &str) -> bool {
-    protections(object)
-        .iter()
-        .any(|(_, key, value)| key.starts_with(prefix) && !value.starts_with("Delete"))
-}
-
-/// Returns whether Argo CD or Flux returns the object to its state in Git.
-pub(crate) fn is_tracked(object: &Value) -> bool {
-    let managers = elements(&object["metadata"]["managedFields"]);
-    tracking_marks(object).iter().any(|it| !it.is_null())
-        || managers.iter().any(|it| it["manager"] == "argocd-controller")
-}
-
-/// Returns the marks that assign an object to a reconciler.
-pub(crate) fn tracking_marks(object: &Value) -> [&Value; 4] {
-    [
-        ("annotations", "argocd.argoproj.io/tracking-id"),
-        ("labels", "argocd.argoproj.io/instance"),
-        ("labels", "kustomize.toolkit.fluxcd.io/name"),
-        ("labels", "helm.toolkit.fluxcd.io/name"),
-    ]
-    .map(|(field, key)| &object["metadata"][field][key])
 }
 
 /// Copies the settings to preserve from the live object `there` into its replacement `wanted`, and

@@ -97,13 +97,15 @@ pub async fn plan_undo<'p>(
     }
     proposal.names = deletions.keys().cloned().collect();
     let deleted = consequences::deleted_before_pruning(&plan, &deletions, &proposal).await;
-    consequences::check_writes(&mut plan, inputs.record, &options, &deleted).await?;
+    consequences::check_writes(&mut plan, &options, &deleted).await;
     if inputs.on_conflict == ConflictPolicy::Overwrite {
         skip_data_loss(&mut plan, changed);
     }
     let mut kept = consequences::check_deletions(&mut plan, deletions, proposal).await;
     kept.retain(|name, _| items.get(name).is_some_and(|item| item.action == UndoAction::Delete));
-    let harmless = consequences::harmless_to_delete(&plan, kept.keys().cloned().collect()).await;
+    let has_gitops = planner::volumes::safety::has_gitops(&plan, inputs.record, &options);
+    let harmless =
+        consequences::harmless_to_delete(&plan, kept.keys().cloned().collect(), has_gitops).await;
     for (name, reason) in kept {
         let failure = match harmless.contains(&name) {
             true => {
@@ -124,7 +126,7 @@ pub async fn plan_undo<'p>(
         item.remain(failure, "the restore resumed it, and an undo pauses nothing");
         items.insert(name, item);
     }
-    consequences::reconcilers::retention::plan(&mut plan, inputs.record, &options).await;
+    planner::volumes::safety::plan(&mut plan, inputs.record, &options).await;
     let (backup, kept_extras) = (inputs.record, Vec::new());
     let restore =
         KubernetesRestore { backup, plan, kept_extras, options, wait: None, applied: None };

@@ -40,8 +40,6 @@ pub(crate) fn keep_live_settings(
     };
     let mut wanted = backup::json::parse(&object.bytes).unwrap_or_default();
     let now = live.value();
-    object.target.has_gained_keep =
-        volume::is_protected(&now, "helm.") && !volume::is_protected(&wanted, "helm.");
     let mut notes = volume::preserve_live_settings(
         kind,
         &now,

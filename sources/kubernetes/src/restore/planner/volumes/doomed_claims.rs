@@ -2,13 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use backup::restore::RestoreAction;
-use futures::{StreamExt, stream};
-
-use super::MAX_CONCURRENT_LOOKUPS;
 use crate::api::kinds::name_of;
 use crate::objects::name::{KindName, ObjectName};
-use crate::objects::stateful_set::{claim_prefixes, ordinal};
 use crate::objects::terminating;
 use crate::restore::KubeOptions;
 use crate::restore::apply::rejections::describe_failure;
@@ -45,7 +40,6 @@ pub(super) async fn find(
         doomed.insert(claim.name.clone(), None);
     }
     let owned = with_terminating_owner(plan, |it| it.backup.owners.clone()).await;
-    doomed.extend(released_by_writes(plan).await.into_iter().map(|claim| (claim, None)));
     doomed.extend(owned.into_iter().map(|(claim, owner)| (claim, Some(owner))));
 
     // People also make a copy to get around a namespace that is stuck.
@@ -71,17 +65,7 @@ pub(super) async fn find(
     let kind = KindName::new("", "PersistentVolumeClaim");
     let mut failure = graph.unlisted.get(&kind).cloned();
     for owner in &causes {
-        let dependents = graph.all_dependents(owner);
-        // An operator's finalizer may also delete the PVCs of its StatefulSets, which have no owner.
-        let sets = dependents
-            .iter()
-            .filter(|it| it.kind.kind == "StatefulSet" && owner.kind.is_extension());
-        let sets = plan.read_live(sets.copied().cloned().collect()).await;
-        let prefixes: Vec<String> =
-            sets.iter().flat_map(|it| &it.1).flat_map(claim_prefixes).collect();
-        let claims = graph
-            .claims_in(&owner.namespace)
-            .filter(|it| dependents.contains(it) || ordinal(&it.name, &prefixes).is_some());
+        let claims = graph.all_dependents(owner).into_iter().filter(|it| decide::is_claim(it));
         doomed.extend(claims.map(|claim| (claim.clone(), Some(owner.clone()))));
     }
     for namespace in namespaces {
@@ -108,33 +92,6 @@ pub(super) async fn find(
 /// once, but may stop these one by one.
 fn is_surplus(claim: &ObjectName, owners: &[ObjectName]) -> bool {
     owners.iter().any(|it| decide::is_pod(it) && claim.name.ends_with(&format!("-{}", it.name)))
-}
-
-/// Returns the terminating PVCs, selected or not, in the namespaces in which the restore may change
-/// existing objects. Such a change can restart the pod that still holds one of them. Adds
-/// the surplus PVCs there, and in the namespaces of the selected StatefulSets.
-async fn released_by_writes(plan: &KubePlan) -> Vec<ObjectName> {
-    let may_change = |it: &&PlannedObject| {
-        it.target.uid.is_some()
-            && !matches!(it.action, RestoreAction::Unchanged | RestoreAction::Skip)
-    };
-    let changed = plan.objects.iter().filter(may_change);
-    let changed: BTreeSet<&str> = changed.filter_map(|it| it.name.namespace.as_deref()).collect();
-    let sets = plan.objects.iter().filter(|it| it.name.kind.is("apps", "StatefulSet"));
-    let mut namespaces = changed.clone();
-    namespaces.extend(sets.filter_map(|it| it.name.namespace.as_deref()));
-    let kind = KindName::new("", "PersistentVolumeClaim");
-    let lists = stream::iter(namespaces)
-        .map(|it| plan.list_live(&kind, Some(it)))
-        .buffer_unordered(MAX_CONCURRENT_LOOKUPS);
-    let claims = lists.collect::<Vec<_>>().await.into_iter().flatten().flatten();
-    let doomed = claims.filter_map(|claim| {
-        let name = name_of(plan.kinds.get(&kind)?, &claim)?;
-        let is_released = terminating::deletion_timestamp(&claim).is_some()
-            && changed.contains(name.namespace.as_deref()?);
-        (is_released || is_surplus(&name, &order::owners(&name, &claim))).then_some(name)
-    });
-    doomed.collect()
 }
 
 /// Returns the planned PVCs with a direct or indirect owner that is terminating, even if that is not

@@ -6,6 +6,7 @@ pub(crate) mod detached_claims;
 mod doomed_claims;
 pub(crate) mod released_volumes;
 pub(crate) mod rescue;
+pub(crate) mod safety;
 pub(crate) mod storage_classes;
 pub(crate) mod volume_snapshots;
 pub(crate) mod workload_claims;

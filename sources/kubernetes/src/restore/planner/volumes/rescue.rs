@@ -115,30 +115,6 @@ pub(crate) async fn plan(
     leave_unused_volumes(plan, options);
 }
 
-/// Retains these volumes, which a reconciler could erase. Each has its PVC, and whether the deletion has
-/// already begun. Returns the PVCs whose volumes stay exposed, because they cannot be changed.
-pub(crate) async fn retain_exposed(
-    plan: &mut KubePlan,
-    options: &KubeOptions,
-    mut exposed: BTreeMap<String, (ObjectName, bool)>,
-) -> Vec<ObjectName> {
-    exposed.retain(|name, _| !plan.volumes.steps.contains_key(&volume_name(name).to_string()));
-    let (mut volumes, mut unread) = (LiveVolumes::default(), Vec::new());
-    volumes.read(&plan.observer, &plan.kinds, exposed.keys().cloned().collect()).await;
-    for (name, (claim, is_doomed)) in exposed {
-        match volumes.get(&name) {
-            Some(Ok(live)) if reclaim::is_retained(live) => {}
-            Some(Ok(_)) if options.is_for_team() && !is_doomed => unread.push(claim),
-            Some(Err(failure)) if *failure != ApiFailure::NotFound && !is_doomed => {
-                unread.push(claim)
-            }
-            _ => VolumeRole { is_doomed, is_exposed: !is_doomed, ..VolumeRole::of(&claim) }
-                .add_to(plan, name, &volumes, options),
-        }
-    }
-    unread
-}
-
 /// Returns whether a PVC that could be restored is terminating, or lacks its backed-up volume.
 fn is_detached(claim: &PlannedObject) -> bool {
     let is_moved = |volume: String| {
@@ -154,8 +130,6 @@ struct VolumeRole {
     claim: ObjectName,
     /// Whether a deletion that has already begun would reclaim it.
     is_doomed: bool,
-    /// Whether Flux, Argo CD or Helm could delete the PVC in response to the restore.
-    is_exposed: bool,
     is_swapped: bool,
     attaches: bool,
     /// The UID of the PVC, unless the restore creates a new one.
@@ -167,7 +141,6 @@ impl VolumeRole {
         Self {
             claim: claim.clone(),
             is_doomed: false,
-            is_exposed: false,
             is_swapped: false,
             attaches: false,
             uid: None,
@@ -193,7 +166,7 @@ impl VolumeRole {
             }
             _ => return,
         };
-        let is_doomed = self.is_doomed || self.is_exposed;
+        let is_doomed = self.is_doomed;
         let retention = reclaim::retention(live).filter(|_| is_doomed || self.is_swapped);
         let mut retained = live.clone();
         retention.iter().for_each(|(patch, _)| json_patch::merge(&mut retained, patch));
@@ -207,14 +180,9 @@ impl VolumeRole {
             .filter(|_| attaches && !options.is_undo() && !volumes.is_retained_in_backup(&name));
         let mut notes: Vec<String> =
             retention.into_iter().chain(reservation).map(|it| it.1).collect();
-        notes.extend(
-            earlier
-                .map(|policy| format!("its reclaim policy returns to {policy} once that is safe")),
-        );
-        if self.is_exposed {
-            notes.push(format!("Flux, Argo CD or Helm could delete {}", self.claim));
-            plan.volumes.exposed.insert(name.clone());
-        }
+        notes.extend(earlier.map(|policy| {
+            format!("its reclaim policy returns to {policy} if the volume guard is in force")
+        }));
         if notes.is_empty() || options.is_for_team() {
             return;
         }
