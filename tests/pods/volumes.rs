@@ -95,7 +95,7 @@ fn database_gets_its_rows_back_after_git_recreated_it() {
     scenario.until_json("strongroom finding list", is_over);
 
     // In the second accident, the pods still run.
-    scenario.run("kubectl -n shop delete pvc --all --wait=false");
+    scenario.run("strongroom volumes put-back; kubectl -n shop delete pvc --all --wait=false");
     let findings = scenario.until_json("strongroom finding list", |it| pending(it).is_some());
     let refused = scenario.attempt(&remedy_command(pending(&findings).unwrap()));
     println!("{}\n{}", refused.stdout, refused.stderr);

@@ -2,7 +2,7 @@
 
 mod dump;
 mod random;
-mod volumes;
+pub(crate) mod volumes;
 
 use std::process::Command;
 
@@ -212,113 +212,29 @@ async fn kubernetes_mirror_kinds_are_not_backed_up() {
 }
 
 #[tests::second_tier]
-async fn kubernetes_reconciler_rollback_that_deletes_volumes_needs_the_flag() {
-    let name = "kubernetes_reconciler_rollback_that_deletes_volumes_needs_the_flag";
+async fn kubernetes_release_stays_suspended_and_names_rendered_secrets() {
+    let name = "kubernetes_release_stays_suspended_and_names_rendered_secrets";
     let Some(shell) = start(name, &[]).await else { return };
-    let (helm, kustomize) = ("helm.toolkit.fluxcd.io", "kustomize.toolkit.fluxcd.io");
-    let source = "source.toolkit.fluxcd.io";
     define_flux(&shell).await;
-    let object = |group: &str, kind: &str, spec| json!({"apiVersion": format!("{group}/v1"), "kind": kind, "metadata": {"name": "app"}, "spec": spec});
-    let managed = |mut object: Value, group: &str| {
-        object["metadata"]["labels"] =
-            json!({format!("{group}/name"): "app", format!("{group}/namespace"): "shop"});
-        object
-    };
     let deployed = |tag: u8| {
-        let release =
-            json!({"values": {"tag": tag}, "valuesFrom": [{"kind": "ConfigMap", "name": "app"}]});
+        let labels = json!({"helm.toolkit.fluxcd.io/name": "app", "helm.toolkit.fluxcd.io/namespace": "shop"});
         [
-            object(source, "GitRepository", json!({"ref": {"tag": tag}})),
-            object(
-                kustomize,
-                "Kustomization",
-                json!({"prune": true, "sourceRef": {"kind": "GitRepository", "name": "app"}}),
-            ),
-            managed(object(helm, "HelmRelease", release), kustomize),
-            json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "app"}, "data": {"tag": tag.to_string()}}),
-            managed(stateful_set("db", tag.min(2), ["Delete", "Retain"]), helm),
-            managed(
-                json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "db"}, "stringData": {"tag": tag.to_string()}}),
-                helm,
-            ),
+            json!({"apiVersion": "helm.toolkit.fluxcd.io/v1", "kind": "HelmRelease", "metadata": {"name": "app"}, "spec": {"values": {"tag": tag}}}),
+            json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "db", "labels": labels}, "stringData": {"tag": tag.to_string()}}),
         ]
     };
     apply(&shell, &deployed(1)).await;
-    settled(&shell.server).await;
-    let first = shell.agent.backup().await;
-    apply(&shell, &[&deployed(2)[..], &[managed(claim("uploads"), helm)]].concat()).await;
-    settled(&shell.server).await;
-    let second = shell.agent.backup().await;
-    apply(&shell, &deployed(3)).await;
-
-    for kind in ["gitrepository", "helmrelease", "configmap"] {
-        let flags = format!("{kind}/app -n shop --on-conflict overwrite --backup");
-        let refused = restore(&shell, &format!("{flags} {first}")).await;
-        assert_mentions(refused.stderr, &["--allow-data-loss", "shop/data-db-1", "shop/uploads"]);
-        // This backup has all of the PVCs.
-        let _ = restore(&shell, &format!("{flags} {second}")).await.success();
-    }
-
-    let refusal = async |object: &str, backup: u64| {
-        restore(&shell, &format!("{object} -n shop --on-conflict overwrite --backup {backup}"))
-            .await
-            .stderr
-    };
+    let backup = shell.agent.backup().await;
+    apply(&shell, &deployed(2)).await;
     shell
         .run(r#"kubectl patch helmrelease app --type merge -p '{"spec": {"suspend": true}}'"#)
         .await;
-    let flags = format!("helmrelease/app -n shop --on-conflict overwrite --backup {second}");
-    apply(&shell, &deployed(3)).await;
-    assert_mentions(restore(&shell, &flags).await.success().stdout, &["stays suspended"]);
+    let flags =
+        format!("helmrelease/app secret/db -n shop --on-conflict overwrite --backup {backup}");
+    assert_mentions(
+        restore(&shell, &flags).await.success().stdout,
+        &["stays suspended", "generates passwords", "shop/db"],
+    );
     let spec = shell.get("helmrelease app").await["spec"].take();
-    assert_eq!((&spec["suspend"], &spec["values"]["tag"]), (&json!(true), &json!(2)));
-    shell
-        .run(r#"kubectl patch helmrelease app --type merge -p '{"spec": {"suspend": null}}'"#)
-        .await;
-
-    // The backup turns pruning on again, and a custom resource owns the PVC.
-    let mut owner = managed(object(source, "GitRepository", json!({})), kustomize);
-    owner["metadata"]["name"] = "owner".into();
-    apply(&shell, &[owner]).await;
-    let mut owned = claim("owned");
-    owned["metadata"]["ownerReferences"] = json!([{"apiVersion": format!("{source}/v1"), "kind": "GitRepository",
-        "name": "owner", "uid": shell.get("gitrepository owner").await["metadata"]["uid"]}]);
-    apply(&shell, &[owned]).await;
-    shell
-        .run(r#"kubectl patch kustomization app --type merge -p '{"spec": {"prune": false}}'"#)
-        .await;
-    assert_mentions(
-        refusal("kustomization/app", second).await,
-        &["--allow-data-loss", "shop/owned"],
-    );
-
-    // The values that the backup has would remove a replica, and turn the deletion of its PVC on.
-    apply(
-        &shell,
-        &[&deployed(3)[..4], &[managed(stateful_set("db", 2, ["Retain", "Retain"]), helm)]]
-            .concat(),
-    )
-    .await;
-    assert_mentions(refusal("configmap/app", first).await, &["shop/data-db-1"]);
-
-    // Flux adds a PVC after a restore, and would delete it after the undo.
-    apply(&shell, &deployed(3)).await;
-    let flags = format!("configmap/app -n shop --on-conflict overwrite --backup {second}");
-    let _ = restore(&shell, &flags).await.success();
-    // A creation time has whole seconds.
-    shell.run("now=$(date +%s); until [ $(date +%s) -gt $now ]; do sleep 0.1; done").await;
-    apply(&shell, &[managed(claim("cache"), helm)]).await;
-    let refused = undo(&shell, "").await.stderr;
-    assert_mentions(&refused, &["--allow-data-loss", "shop/cache"]);
-    assert!(!refused.contains("shop/uploads"), "{refused}");
-    shell.run("kubectl delete pvc cache").await;
-
-    // Flux would render the Secret again.
-    apply(&shell, &deployed(3)).await;
-    let both =
-        format!("helmrelease/app secret/db -n shop --on-conflict overwrite --backup {second}");
-    assert_mentions(
-        restore(&shell, &both).await.success().stdout,
-        &["generates passwords", "shop/db"],
-    );
+    assert_eq!((&spec["suspend"], &spec["values"]["tag"]), (&json!(true), &json!(1)));
 }

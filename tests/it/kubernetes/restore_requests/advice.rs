@@ -7,6 +7,7 @@ use tests::wait::until;
 
 use super::{Site, before_deletion, in_hours, overwrite, with};
 use crate::advice::driver::{Ending, Printed, World, follow};
+use crate::kubernetes::consequences::volumes::guard_policy::install_guard;
 use crate::kubernetes::shell::assert_mentions;
 
 /// A reduced form of Flux's CRD, which the role `edit` covers.
@@ -196,45 +197,45 @@ async fn request_does_not_let_flux_erase_a_volume() {
     else {
         return;
     };
-    // The team cannot see the Kustomization that reads its ConfigMap.
     let backup = site.change(
-        "opt_in shop shop; set_value shop configmap values one; kubectl create -f - <<END
-{apiVersion: kustomize.toolkit.fluxcd.io/v1, kind: Kustomization, metadata: {name: hidden, namespace: default},
-  spec: {prune: true, targetNamespace: shop, sourceRef: {kind: ConfigMap, name: values, namespace: shop}}}
+        "opt_in shop shop; set_value shop configmap values one; kubectl -n shop create -f - <<END
+{apiVersion: kustomize.toolkit.fluxcd.io/v1, kind: Kustomization, metadata: {name: web}, spec: {prune: true}}
 ---
 {apiVersion: v1, kind: PersistentVolume, metadata: {name: disk}, spec: {accessModes: [ReadWriteOnce], capacity: {storage: 1Gi},
   persistentVolumeReclaimPolicy: Delete, csi: {driver: example.com, volumeHandle: disk}}}
 ---
-{apiVersion: v1, kind: PersistentVolumeClaim, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}},
-  metadata: {name: data, namespace: shop, labels: {kustomize.toolkit.fluxcd.io/name: hidden, kustomize.toolkit.fluxcd.io/namespace: default}}}
+{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: data}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}
 END
-kubectl -n shop wait pvc/data --for 'jsonpath={.status.phase}=Bound'").await;
-    site.change("set_value shop configmap values two").await;
-    let status = site.request("shop", &overwrite(&backup, 1), "Partial").await;
+kubectl -n shop wait pvc/data --for 'jsonpath={.status.phase}=Bound'
+until kubectl -n shop auth can-i create kustomizations --as system:serviceaccount:shop:strongroom-restore; do sleep 0.2; done").await;
+    site.change("set_value shop configmap values two; kubectl -n shop delete kustomization web")
+        .await;
+    let status = site.request("shop", &overwrite(&backup, 1), "DataLoss").await;
     assert_mentions(
         &status["message"],
-        &["shop/data", "`strongroom restore configmap/values -n shop"],
+        &[
+            "volume guard",
+            "`strongroom restore configmap/values kustomization",
+            "Nothing was changed",
+        ],
     );
-    assert!(!status.to_string().contains("hidden"), "{status:#}");
     assert_eq!(site.run("value shop values").await, "two");
 
-    // Its restored label would hand the PVC back to Flux.
-    site.change("kubectl -n shop label pvc data kustomize.toolkit.fluxcd.io/name-").await;
-    let claim = with(overwrite(&backup, 2), "include", json!(["persistentvolumeclaim/data"]));
-    let status = site.request("shop", &claim, "Partial").await;
-    assert_mentions(
-        &status["message"],
-        &["`strongroom restore persistentvolumeclaim/data -n shop"],
-    );
-    assert!(!site.run("kubectl -n shop get pvc data --show-labels").await.contains("hidden"));
+    let values = with(overwrite(&backup, 2), "include", json!(["configmap/values"]));
+    let status = site.request("shop", &values, "Restored").await;
+    assert_mentions(&status["warnings"], &["may not change PersistentVolumes"]);
 
-    site.change(
-        r#"kubectl patch pv disk -p '{"spec": {"persistentVolumeReclaimPolicy": "Retain"}}'"#,
+    // The agent of a guarded cluster may probe the policy.
+    site.run(
+        "kubectl create clusterrole probe --verb patch --resource persistentvolumes
+         kubectl create clusterrolebinding probe --clusterrole probe --group system:authenticated",
     )
     .await;
+    install_guard(&site.server).await;
     let status = site.request("shop", &overwrite(&backup, 3), "Restored").await;
     assert!(!status.to_string().contains("erased"), "{status:#}");
-    assert_eq!(site.run("value shop values").await, "one");
+    let state = "kubectl -n shop get kustomization/web pv/disk -o 'jsonpath={..persistentVolumeReclaimPolicy}'";
+    assert_eq!(site.run(state).await, "Delete");
 }
 
 #[tests::second_tier]

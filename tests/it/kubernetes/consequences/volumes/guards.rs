@@ -1,6 +1,7 @@
-//! Tests what a restore refuses to do to volumes, and what it does about operators and autoscalers.
+//! Tests what a restore refuses to do to volumes, and how it protects them from controllers.
 
-use backup::restore::FailureReason::{Blocked, DataLoss, Denied, Terminating, Unrestorable};
+use backup::restore::FailureReason::{Blocked, Denied, Terminating, Unrestorable};
+use tests::servers::kube::proxy::{KubeProxy, KubeProxyFault};
 
 use super::{DELETE_PODS, User, simulate, start_cluster};
 use crate::advice::driver::World;
@@ -80,80 +81,56 @@ async fn kubernetes_claims_are_replaced_together_or_not_at_all() {
         assert_eq!((user.volumes().await, user.inventory().await), (recreated, intact));
         assert_eq!(
             (user.policies().await, user.script(generation).await),
-            ("Delete Retain".into(), "1".into())
+            ("Retain".into(), "1".into())
         );
     };
     simulation.run(test).await;
 }
 
 #[tests::second_tier]
-async fn kubernetes_owners_and_autoscalers_remove_no_volume_unasked() {
-    let Some(shell) =
-        start_cluster("kubernetes_owners_and_autoscalers_remove_no_volume_unasked").await
-    else {
-        return;
-    };
+async fn kubernetes_volumes_outlast_any_response_of_an_operator() {
+    let test = "kubernetes_volumes_outlast_any_response_of_an_operator";
+    let Some(shell) = start_cluster(test).await else { return };
     let simulation = simulate(&shell);
     let mut user = User::new(&shell, &simulation, "logs", "delete");
     let test = async {
-        user.script(
-            r#"kubectl create namespace $NS; await k get serviceaccount default; operate
-            make "$(database cache 2 "$(disk data)" ', persistentVolumeClaimRetentionPolicy: {whenScaled: Delete}')"
-            k autoscale sts cache --min 1 --max 5"#,
-        )
-        .await;
-        user.script("backup; merge '{spec: {minReplicas: 2}}' hpa cache; merge '{spec: {size: 2}}' widget search").await;
+        let grow = "merge '{spec: {size: 2}}' widget search; await k get pvc data-search-1";
+        user.script("kubectl create namespace $NS; await k get serviceaccount default; operate")
+            .await;
+        user.script(&format!("k create secret generic db; backup; {grow}")).await;
         let intact = user.inventory().await;
-        for (object, claim) in [
-            ("hpa/cache", "data-cache-1"),
-            ("widget/search", "data-search-1"),
-            ("sts/search", "data-search-1"),
-        ] {
-            let refused = user
-                .run(&format!("restore --backup 1 {object} -n $NS --on-conflict overwrite"))
-                .await;
-            refused.assert_reasons(&[DataLoss]);
-            assert_mentions(&refused.message, &["could delete", claim]);
-        }
+
+        // A preview changes nothing, and a Secret has no reach.
+        let shrink = "restore --backup 1 widget/search -n $NS --on-conflict overwrite";
+        let plan = user.script(&format!("{shrink} --dry-run | jq .warnings")).await;
+        assert_mentions(plan, &["2 volumes will be set to Retain"]);
+        let quiet = user.script("k delete secret db; restore --backup 1 secret/db -n $NS").await;
+        assert!(!quiet.contains("Retain"), "{quiet}");
+        assert_eq!(user.policies().await, "Delete");
+
+        // Nothing is written unless every volume is safe.
+        let proxy = KubeProxy::start(&shell.server).await;
+        let refusal = KubeProxyFault::Refuse(403, "not now".into());
+        proxy.add(&["PATCH", "/persistentvolumes/"], usize::MAX, refusal);
+        let failing = format!("{shrink} --kubeconfig {}", tests::text(&proxy.kubeconfig()));
+        assert_mentions(user.run(&failing).await.message, &["cannot protect the volume"]);
+        assert_eq!(user.script("k get widget search -o 'jsonpath={.spec.size}'").await, "2");
+
+        let report = user.script(&format!("{shrink}; await lacks pvc data-search-1")).await;
+        assert_eq!(report.matches("strongroom volumes put-back").count(), 1, "{report}");
+        user.script("put_back").await;
+        assert_eq!((user.inventory().await, user.policies().await), (intact, "Delete".into()));
+
+        // An undo follows the same rule.
+        user.script(&format!("{grow}; backup; {shrink}; await lacks pvc data-search-1")).await;
+        user.script("restore --backup 2 widget/search -n $NS --on-conflict overwrite --exclude pvc; await k get pvc data-search-1").await;
+        let intact = user.inventory().await;
+        user.script("undo; await lacks pvc data-search-1").await;
         assert_eq!(user.inventory().await, intact);
 
-        // The backup's policy would let the autoscaler delete a PVC.
-        let policy = |it: &str| {
-            format!(
-                "merge '{{spec: {{persistentVolumeClaimRetentionPolicy: {{whenScaled: {it}}}}}}}' sts cache"
-            )
-        };
-        user.script(&format!(
-            "{}; merge '{{spec: {{minReplicas: 1}}}}' hpa cache",
-            policy("Retain")
-        ))
-        .await;
-        user.run("restore --backup 1 sts/cache -n $NS --on-conflict overwrite")
-            .await
-            .assert_reasons(&[DataLoss]);
-        user.script("k scale sts cache --replicas 1; merge '{spec: {maxReplicas: 1}}' hpa cache")
-            .await;
-        user.script(&policy("Delete")).await;
-        // The restore adds no replica that the autoscaler would remove again.
-        let restore = "restore --backup 1 sts/cache -n $NS --on-conflict overwrite | jq .changed";
-        assert_eq!(user.script(restore).await.trim(), "false");
-        user.script("merge '{spec: {minReplicas: 2, maxReplicas: 5}}' hpa cache; k scale sts cache --replicas 2").await;
-
-        // The undo has no copy of the StatefulSet, and still sees that the owner would scale it down.
-        user.script("backup").await;
-        let plan = user.script("restore --backup 1 widget/search -n $NS --on-conflict overwrite --allow-data-loss | jq -c .extras").await;
-        assert_mentions(plan, &["data-search-1", "may delete it"]);
-        assert_eq!((&intact - &user.inventory().await).len(), 1, "the operator deletes a volume");
-        user.script("restore --backup 2 widget/search -n $NS --on-conflict overwrite").await;
-        user.run("undo").await.assert_reasons(&[DataLoss]);
-
-        // Only the operator knows what another field means.
-        user.script("merge '{spec: {color: red}}' widget search; restore --backup 2 widget/search -n $NS --on-conflict overwrite").await;
-        assert_mentions(user.script("undo --dry-run").await, &["may delete volumes in response"]);
-
-        // The operator would create the StatefulSet again, with fewer replicas than there are PVCs.
-        user.script("k delete widget search; await lacks sts search").await;
-        user.run("restore --backup 1 widget/search -n $NS").await.assert_reasons(&[DataLoss]);
+        user.script(grow).await;
+        user.script(&format!("{failing} --allow-data-loss; await lacks pvc data-search-1")).await;
+        assert_eq!(user.inventory().await, intact, "only the newest volume is erased");
     };
     simulation.run(test).await;
 }
@@ -233,7 +210,7 @@ async fn kubernetes_volumes_survive_finalizers_missing_permissions_and_new_tenan
         .await
         .assert_reasons(&[Blocked]);
         user.script(&format!(
-            "{}; restore --backup 1 pvc/data-db-0 -n $NS --reattach-volumes",
+            "{}; restore --backup 1 pvc/data-db-0 -n $NS --reattach-volumes; put_back",
             own("a")
         ))
         .await;
@@ -249,7 +226,7 @@ async fn kubernetes_volumes_survive_finalizers_missing_permissions_and_new_tenan
         )
         .await;
         user.script("restore --backup 1 -n $NS").await;
-        user.script("restore --backup 1 -n $NS").await;
+        user.script("put_back").await;
         assert_eq!((user.inventory().await, user.volumes().await), (intact, volumes));
         assert_eq!(user.policies().await, "Delete");
     };
@@ -301,11 +278,8 @@ async fn kubernetes_volumes_of_removed_replicas_are_rescued_for_good() {
         user.script("await lacks pvc data-search-1; merge '{spec: {size: 2}}' widget search").await;
         assert!(intact.is_subset(&user.inventory().await));
         user.script("restore --backup 2 -n $NS --on-conflict overwrite --reattach-volumes").await;
-        assert_eq!(
-            (user.volumes().await, user.policies().await),
-            (volumes, "Delete Retain".into())
-        );
-        user.script("restore --backup 2 -n $NS").await;
+        assert_eq!((user.volumes().await, user.policies().await), (volumes, "Retain".into()));
+        user.script("put_back").await;
         assert_eq!(user.policies().await, "Delete");
 
         // A restore gives no object back to an owner that is being deleted.
@@ -316,10 +290,7 @@ async fn kubernetes_volumes_of_removed_replicas_are_rescued_for_good() {
             user.script("k get sts search -o 'jsonpath={.metadata.ownerReferences}'").await,
             ""
         );
-
-        // A new owner would adopt the StatefulSet, and scale it down.
-        user.script("merge '{metadata: {finalizers: null}}' widget search").await;
-        user.run("restore --backup 1 widget/search -n $NS").await.assert_reasons(&[DataLoss]);
+        user.script("merge '{metadata: {finalizers: null}}' widget search; put_back").await;
 
         // Neither a single object nor a copy hides that a namespace is about to lose its volumes.
         simulation.holds_pods.set(true);
@@ -361,18 +332,6 @@ async fn kubernetes_volumes_that_are_not_selected_survive_a_restart_of_their_pod
         user.script("restore --backup 1 sts/db -n $NS --on-conflict overwrite --exclude pvc").await;
         user.stop_pods(DELETE_PODS).await;
         assert_eq!(&intact - &simulation.intact_volumes(), [].into());
-
-        // An autoscaler may remove the second replica as soon as it has its volumes again.
-        user.script("k autoscale sts db --min 1 --max 2; restore --backup 1 -n $NS --on-conflict overwrite --reattach-volumes").await;
-        let policy = |claim: &str| {
-            format!(
-                "kubectl get pv $(volume_of {claim}) -o 'jsonpath={{..persistentVolumeReclaimPolicy}}'"
-            )
-        };
-        assert_eq!(
-            [user.script(&policy("data-db-0")).await, user.script(&policy("data-db-1")).await],
-            ["Delete", "Retain"]
-        );
     };
     simulation.run(test).await;
 }
@@ -413,14 +372,11 @@ async fn kubernetes_workload_returns_with_its_volumes_and_keeps_them() {
         user.run(&format!("undo {id}")).await;
         assert_eq!(user.inventory().await, intact);
 
-        // So does a user who may not retain them.
+        // A user who may not retain them is warned.
         user.script("as_tenant; grant pods; grant persistentvolumeclaims; grant statefulsets.apps; k label sts db edited=yes").await;
         let command = "restore --backup 1 sts/db -n $NS --on-conflict overwrite --kubeconfig $NS.kubeconfig --into-cluster test";
-        assert!(user.run(command).await.reasons.contains(&"blocked".into()));
-        assert_eq!(
-            user.script("k get sts db -o 'jsonpath={.metadata.labels.edited}'").await,
-            "yes"
-        );
+        let preview = user.terminal.attempt(&format!("{command} --dry-run")).await;
+        assert_mentions(preview.stdout, &["may not change PersistentVolumes"]);
 
         // That user cannot reserve a released volume either, but an admin finishes the restore.
         let tenant = "restore --backup 1 pvc/data-search-0 -n $NS --exclude pv --kubeconfig $NS.kubeconfig --into-cluster test";
@@ -453,8 +409,6 @@ async fn kubernetes_every_endangered_or_lost_volume_is_named() {
         user.script(hand_over).await;
         let preview = user.run("restore --backup 1 sts/db -n $NS --dry-run").await;
         assert_mentions(preview.advice, &["about to erase", &volumes["data-db-1"]]);
-        let unselected = user.run("restore --backup 1 sts/db -n $NS --exclude pvc --dry-run").await;
-        assert_mentions(unselected.advice, &["about to erase", &volumes["data-db-1"]]);
         let nothing = user.run("restore --deleted --since 1h -n $NS --on-conflict overwrite").await;
         let preview = user.run(nothing.advice.lines().last().unwrap()).await;
         assert!(nothing.advice.ends_with("--dry-run"), "{}", nothing.advice);

@@ -31,6 +31,8 @@ operate() {
     owner=$(k get widget search -o json | jq -c '{apiVersion, kind, name: .metadata.name, uid: .metadata.uid, controller: true}')
     make "$(database search 1 "$(disk data)" | sed "s|metadata: {name: search|&, ownerReferences: [$owner]|")"
 }
+expose() { kubectl patch pv $(k get pvc -o 'jsonpath={..volumeName}') -p '{"spec": {"persistentVolumeReclaimPolicy": "Delete"}}'; }
+put_back() { strongroom volumes put-back; }
 volume_of() { k get pvc $1 -o 'jsonpath={.spec.volumeName}'; }
 "#;
 /// kubectl can wait forever for a deleted pod whose successor has the same name.

@@ -1,6 +1,8 @@
-//! Causes two random accidents in a namespace, and follows the printed advice after each. No volume may
-//! lose its file, and each PVC must get its volume back. `STRONGROOM_RESTORE_SEEDS` selects the seeds.
+//! Causes random accidents in a namespace, with and without the volume guard, and follows the printed
+//! advice after each. No volume may lose its file, and each PVC must get its volume back.
+//! `STRONGROOM_RESTORE_SEEDS` selects the seeds.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -9,6 +11,7 @@ use tests::servers::kube::proxy::{KubeProxy, KubeProxyFault};
 use tests::text;
 use tests::wait::until_true;
 
+use super::guard_policy::install_guard;
 use super::{DELETE_PODS, User, simulate, start_cluster};
 use crate::advice::driver::{Ending, Printed, World, follow};
 use crate::kubernetes::shell::assert_mentions;
@@ -34,6 +37,8 @@ const ACCIDENTS: [Accident; 5] = [
     Accident::Recreated,
     Accident::Grown,
 ];
+/// The number of seeds that share a cluster. The last two of them have the volume guard.
+const BATCH: usize = 5;
 /// The writes of a replacement, at one of which it may be killed.
 const WRITES: [[&str; 2]; 4] = [
     ["PATCH", "/persistentvolumes/"],
@@ -45,6 +50,7 @@ const WRITES: [[&str; 2]; 4] = [
 struct History<'a> {
     user: User<'a>,
     random: Rng,
+    is_guarded: bool,
     /// The PVCs' volumes before the last replacement, if that ran in one piece.
     before_swap: Option<BTreeMap<String, String>>,
     /// Whether a user, rather than a restore, has set a volume to `Retain`.
@@ -82,6 +88,51 @@ impl History<'_> {
         tokio::select! { _ = terminal.attempt(&script) => {}, () = kill => {} }
         self.user.simulation.settle().await;
         self.count("interruptions");
+    }
+
+    /// Restores while a controller responds to each write by deleting another PVC, and its pod.
+    async fn withstand_deletions(&mut self) {
+        println!("== a controller deletes PVCs");
+        let mut claims = Vec::from_iter(self.user.volumes().await.into_keys());
+        self.random.shuffle(&mut claims);
+        let edit = "expose; kubectl label pv $(k get pvc -o 'jsonpath={..volumeName}') strongroom.internal/erasure-
+            backup; k label sts/db secret/db widget/search edited=yes";
+        self.user.script(edit).await;
+        let intact = self.user.inventory().await;
+        let proxy = KubeProxy::start(self.user.simulation.server).await;
+        let command = format!(
+            "restore --backup $(jq .sequence backup.json) -n $NS --on-conflict overwrite --kubeconfig {}",
+            text(&proxy.kubeconfig())
+        );
+        let count = |method: &str| proxy.seen(&[method, "/namespaces/"]).len();
+        let writes = || count("PATCH") + count("PUT") + count("POST");
+        let (terminal, is_done) = (&self.user.terminal, Cell::new(false));
+        let restore = async {
+            let output = terminal.attempt(&command).await;
+            is_done.set(true);
+            output
+        };
+        let respond = async {
+            for (earlier, claim) in claims.iter().enumerate() {
+                until_true("an object is written", async || is_done.get() || writes() > earlier)
+                    .await;
+                if writes() > earlier {
+                    terminal
+                        .script(&format!("k delete pvc {claim} --wait=false; {DELETE_PODS}"))
+                        .await;
+                }
+            }
+        };
+        let (output, ()) = tokio::join!(restore, respond);
+        assert!(writes() > 0, "{output:#?}");
+        // A pod may have started with a PVC just before its deletion.
+        self.user.script(DELETE_PODS).await;
+        assert_eq!(
+            &intact - &self.user.inventory().await,
+            BTreeSet::new(),
+            "these volumes were erased"
+        );
+        self.count("responses");
     }
 
     async fn cause(&mut self, accident: Accident) {
@@ -123,9 +174,7 @@ impl History<'_> {
         };
 
         let selection = match accident {
-            Accident::Grown => {
-                self.choose(&["-n $NS", "widget/search -n $NS", "sts/search -n $NS"])
-            }
+            Accident::Grown => "widget/search -n $NS",
             Accident::NamespaceDeleted => "-n $NS",
             _ => self.choose(&[
                 "-n $NS",
@@ -146,7 +195,8 @@ impl History<'_> {
         if previews {
             let preview = self.user.run(&format!("{command} --dry-run")).await;
             let first = preview.advice.lines().next().unwrap_or_default();
-            if !matches!(accident, Accident::Recreated | Accident::Grown) && policies == "Delete" {
+            let is_exposed = policies == "Delete" && !self.is_guarded;
+            if !matches!(accident, Accident::Recreated | Accident::Grown) && is_exposed {
                 assert_mentions(first, &["kubectl patch pv"]);
                 self.run(first.split('`').nth(1).unwrap()).await;
                 // The user may now do anything.
@@ -159,9 +209,7 @@ impl History<'_> {
         let printed = self.run(&command).await;
         let alternatives = printed.alternatives();
         let choice = match accident {
-            // The first one allows the loss.
             Accident::Grown if printed.is_success || alternatives.len() == 1 => usize::MAX,
-            Accident::Grown => alternatives.len() - 1,
             _ => alternatives.iter().position(|it| !it.is_preview()).unwrap_or_default(),
         };
         if choice != usize::MAX {
@@ -194,17 +242,16 @@ impl History<'_> {
             );
             self.count("undos");
         } else if !self.has_retained && accident != Accident::Grown {
-            // The operator's volumes keep `Retain` until a restore finds that it has kept their PVCs.
-            self.user
-                .script(&format!(
-                    "restore --backup {backup} --kind widget,pvc -n $NS --on-conflict skip"
-                ))
-                .await;
+            // With the guard, a restore puts the policies back, even those that an interrupted one replaced.
+            let again =
+                format!("restore --backup {backup} --kind widget,pvc -n $NS --on-conflict skip");
+            self.user.script(if self.is_guarded { &again } else { "put_back" }).await;
             assert_eq!(self.user.policies().await, policies);
         }
         if accident == Accident::OwnerDeleted {
             self.user.script(&format!("restore --backup {backup} sts/db -n $NS")).await;
         }
+        self.user.terminal.script("put_back").await;
     }
 }
 
@@ -250,32 +297,40 @@ async fn kubernetes_random_restores_rescue_every_volume() {
     let (seeds, mut counts) =
         (first.parse().unwrap()..end.parse::<usize>().unwrap(), BTreeMap::new());
     // Each cluster serves a few seeds, which keeps its lists short.
-    for batch in Vec::from_iter(seeds.clone()).chunks(ACCIDENTS.len()) {
+    for batch in Vec::from_iter(seeds.clone()).chunk_by(|a, b| a / BATCH == b / BATCH) {
         let Some(shell) = start_cluster("kubernetes_random_restores_rescue_every_volume").await
         else {
             return;
         };
         let simulation = simulate(&shell);
         let test = async {
+            let mut is_guarded = false;
             for &seed in batch {
                 println!("seed {seed}");
+                if !is_guarded && seed % BATCH >= BATCH - 2 {
+                    install_guard(&shell.server).await;
+                    is_guarded = true;
+                }
                 let mut random = Rng::with_seed(seed as u64);
                 let class = if random.u8(..4) == 0 { "retain" } else { "delete" };
-                let accidents = [seed % ACCIDENTS.len(), random.usize(..ACCIDENTS.len())]
-                    .map(|it| ACCIDENTS[it]);
+                let accidents =
+                    [(seed + seed / BATCH + 2) % ACCIDENTS.len(), random.usize(..ACCIDENTS.len())];
                 let mut user = User::new(&shell, &simulation, &format!("seed{seed}"), class);
                 user.terminal.prelude += "RETENTION=', persistentVolumeClaimRetentionPolicy: {whenDeleted: Delete, whenScaled: Delete}'";
                 user.script("deploy; operate").await;
                 let mut history = History {
                     user,
                     random,
+                    is_guarded,
                     before_swap: None,
                     has_retained: false,
                     is_operator_blamed: false,
                     counts: &mut counts,
                 };
-                for accident in accidents {
-                    history.recover_from(accident).await;
+                history.recover_from(ACCIDENTS[accidents[0]]).await;
+                match seed % 2 {
+                    0 => history.withstand_deletions().await,
+                    _ => history.recover_from(ACCIDENTS[accidents[1]]).await,
                 }
             }
         };

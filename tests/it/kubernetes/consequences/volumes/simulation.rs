@@ -201,7 +201,12 @@ impl Simulation<'_> {
         let volume = objects.volumes.iter().find(|it| {
             let is_released =
                 it["spec"]["claimRef"]["uid"].as_str().is_some_and(|uid| !uids.contains(uid));
+            // The volume guard keeps such a volume bound.
+            let is_held = it["metadata"]["labels"]["strongroom.internal/erasure"] == "delayed"
+                && it["spec"]["persistentVolumeReclaimPolicy"] == "Delete"
+                && it["status"]["phase"] == "Bound";
             is_released
+                && !is_held
                 && (it["status"]["phase"] != "Released"
                     || it["spec"]["persistentVolumeReclaimPolicy"] != "Retain")
         });
