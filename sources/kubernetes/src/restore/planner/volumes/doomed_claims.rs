@@ -22,7 +22,7 @@ pub(super) async fn find(
 ) -> DoomedClaims {
     let terminating =
         plan.objects.iter().filter(|it| it.target.is_terminating && !siblings.contains(&it.name));
-    let (claims, mut causes): (BTreeSet<_>, BTreeSet<_>) =
+    let (claims, mut causes): (BTreeSet<ObjectName>, BTreeSet<ObjectName>) =
         terminating.map(|it| it.name.clone()).partition(decide::is_claim);
     let mut doomed: DoomedClaims = claims.into_iter().map(|claim| (claim, None)).collect();
     // A write removes the owners that the backup lacks, such as the pod of a removed replica.
@@ -56,23 +56,12 @@ pub(super) async fn find(
             })
             .map(|it| it.0),
     );
-    let namespaces: BTreeSet<ObjectName> =
-        causes.iter().filter(|it| it.kind.is("", "Namespace")).cloned().collect();
-    causes.retain(|it| {
-        !decide::is_pod(it) && it.namespace_name().is_some_and(|it| !namespaces.contains(&it))
-    });
-    let graph = plan.survey(&causes).await;
-    let kind = KindName::new("", "PersistentVolumeClaim");
-    let mut failure = graph.unlisted.get(&kind).cloned();
-    for owner in &causes {
-        let claims = graph.all_dependents(owner).into_iter().filter(|it| decide::is_claim(it));
-        doomed.extend(claims.map(|claim| (claim.clone(), Some(owner.clone()))));
-    }
-    for namespace in namespaces {
+    let (kind, mut failure) = (KindName::new("", "PersistentVolumeClaim"), None);
+    for namespace in causes.into_iter().filter(|it| it.kind.is("", "Namespace")) {
         let listed = plan
             .list_live(&kind, Some(&namespace.name))
             .await
-            .inspect_err(|it| failure = Some(it.clone()));
+            .inspect_err(|it| failure = Some(describe_failure(it)));
         let listed = listed.iter().flatten().filter_map(|it| name_of(plan.kinds.get(&kind)?, it));
         let planned = plan.objects.iter().map(|it| &it.name);
         let planned =
@@ -80,10 +69,7 @@ pub(super) async fn find(
         doomed.extend(listed.chain(planned.cloned()).map(|claim| (claim, Some(namespace.clone()))));
     }
     plan.warnings.extend(failure.map(|it| {
-        format!(
-            "an unfinished deletion may erase the volumes of PVCs that are not selected: {}",
-            describe_failure(&it)
-        )
+        format!("an unfinished deletion may erase the volumes of PVCs that are not selected: {it}")
     }));
     doomed
 }
