@@ -92,6 +92,12 @@ impl Precaution {
             fix: "run `strongroom user add NAME --role admin`, and have that person log in",
             check: second_admin,
         },
+        Self {
+            name: "volume-guard",
+            why: "without the volume guard, deleting a namespace or a PVC erases its data for good",
+            fix: "set volumeGuard.enabled in the agent's Helm chart; see docs/volumes.md",
+            check: volume_guard,
+        },
     ];
 
     /// Returns `done`, `accepted`, `missing` or `unknown`, and the evidence.
@@ -172,6 +178,19 @@ fn drill(&ChecklistFacts { state, now, .. }: &ChecklistFacts<'_>) -> Evidence {
     });
     let article = if has_passed { "a" } else { "no" };
     (Some(has_passed), format!("{article} drill has passed in the last {DRILL_DAYS} days"))
+}
+
+/// Agents report unguarded volumes as findings.
+fn volume_guard(&ChecklistFacts { state, .. }: &ChecklistFacts<'_>) -> Evidence {
+    let unguarded = active_clusters(state).filter(|cluster| {
+        let mut findings = state.findings_of(FindingScope::Cluster(cluster.id));
+        findings.any(|it| matches!(&*it.0.kind, "volumes-unguarded" | "volume-guard-not-in-force"))
+    });
+    let clusters = unguarded.count() as u64;
+    (
+        Some(clusters == 0),
+        format!("agents report unguarded volumes in {}", count(clusters, "cluster")),
+    )
 }
 
 /// A grant outlives the revocation of its user, but the user's registered key does not.

@@ -21,8 +21,16 @@ use super::driver::recommended;
 use crate::access::enroll::{EnrolledAgent, cluster_token, enroll_user, loopback, operate};
 use crate::monitoring::notifications::Receivers;
 
-const ALL: [&str; 7] =
-    ["versioning", "retention", "receiver", "drill", "shares", "grant", "second-admin"];
+const ALL: [&str; 8] = [
+    "versioning",
+    "retention",
+    "receiver",
+    "drill",
+    "shares",
+    "grant",
+    "second-admin",
+    "volume-guard",
+];
 
 async fn item(cli: &Cli, name: &str) -> Value {
     let checklist = cli.json(&["checklist"]).await;
@@ -55,12 +63,14 @@ async fn checklist_fixes_complete_their_items() {
     let mut fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
     let (cli, keys) = (Cli::with_user_dir(&fleet.user_dir()), fleet.directory().join("keys"));
     let missing = async || cli.json(&["status"]).await["precautions_missing"].clone();
-    assert_eq!(missing().await, json!(ALL));
+    // The volume guard is missing only if a cluster has volumes.
+    let all = &ALL[..7];
+    assert_eq!(missing().await, json!(all));
     let status = screen(&cli, &["status"]).await;
-    assert!(status.contains(&format!("\nmissing precautions: {}; ", ALL.join(", "))), "{status}");
+    assert!(status.contains(&format!("\nmissing precautions: {}; ", all.join(", "))), "{status}");
     let explained =
         screen(&cli, &[&recommended(&status, "checklist")["strongroom ".len()..]]).await;
-    assert_eq!(explained.matches("fix: ").count(), ALL.len(), "{explained}");
+    assert_eq!(explained.matches("fix: ").count(), all.len(), "{explained}");
 
     follow(&cli, &keys, "retention", &["policy apply"]).await;
     let mut agent = EnrolledAgent::in_directory(&fleet, "harbour");
