@@ -53,6 +53,8 @@ pub(super) struct VolumeStep {
     pub(super) is_doomed: bool,
     /// Whether the volume is reserved for the PVC. Otherwise it is only retained.
     pub(super) attaches: bool,
+    /// Whether the PV is terminating, and is first replaced with a new one for the same disk.
+    pub(super) is_recreated: bool,
     /// Whether it gets its earlier reclaim policy once it is bound.
     pub(super) puts_back: bool,
     pub(super) reason: String,
@@ -123,4 +125,8 @@ pub(crate) struct VolumeResults {
     pub(crate) changes: BTreeMap<String, (Vec<String>, Option<Failure>)>,
     /// The volumes that were read back with the policy `Retain`.
     pub(crate) retained: BTreeSet<String>,
+    /// The volumes whose erasure may have begun before they were retained.
+    pub(crate) erasing: BTreeSet<String>,
+    /// The volumes that were seen bound to their restored PVCs.
+    pub(crate) bound: BTreeSet<String>,
 }

@@ -15,6 +15,7 @@ use futures::{StreamExt, stream};
 use serde_json::{Value, json};
 
 use super::claim_users::{ClaimUsers, irreplaceable_pods, is_irreplaceable};
+use super::reattachment::CHECK_BINDER;
 use super::volume_steps::{StepFailure, step_failure};
 use super::writer::{KubeObjectWriter, merge_patch_request};
 use super::{ObjectResult, POLL_INTERVAL, PlanExecutor};
@@ -270,8 +271,7 @@ impl PlanExecutor<'_> {
                     ),
                 ),
                 None => ObjectResult::failed(
-                    FailureReason::Blocked
-                        .with_step("check its events, and that kube-controller-manager is running"),
+                    FailureReason::Blocked.with_step(CHECK_BINDER),
                     format!("it was replaced, but is not bound to the volume {volume}"),
                 ),
             };

@@ -13,6 +13,7 @@ mod idle_autoscalers;
 mod owners;
 pub(crate) mod pause;
 mod prerequisites;
+mod reattachment;
 pub(super) mod reclaim_policies;
 mod recreate;
 pub(crate) mod recreate_journal;
@@ -167,6 +168,7 @@ pub(super) async fn apply(
     }
     work.resume_paused(&mut done).await;
     work.resume_related(pause_failures, &mut done).await;
+    work.confirm_bindings(&mut done).await;
     work.wake_autoscalers(&mut done).await;
     work.put_back_policies(&done).await;
     let volumes = std::mem::take(&mut *proto_types::lock(&work.volumes));
@@ -209,7 +211,7 @@ impl AppliedPlan {
             report.bytes_written += expected.map_or(0, |(_, bytes)| bytes.len() as u64);
             report.items.push(ItemReport { path, outcome, note, failure, wave: waves[index] });
         }
-        volume_data::add_to(&mut report, plan);
+        volume_data::add_to(&mut report, plan, &self.volumes.bound);
         self.volumes.add_to(&mut report);
         self.deletions.add_to(&mut report);
         if !waiting.is_empty() {

@@ -1,6 +1,6 @@
 //! Reports the restored PVCs that have no data, because backups do not contain volume contents.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 
 use backup::restore::{ItemOutcome, RestoreAction, TargetReport};
 use proto_types::count;
@@ -11,7 +11,8 @@ use crate::restore::rules::decide;
 use crate::restore::volume_plan::volume_name;
 
 /// Adds the PVCs that were created to a report that lists the planned objects, if there are any.
-pub(super) fn add_to(report: &mut TargetReport, plan: &KubePlan) {
+/// `bound` are the existing volumes that were seen bound to them.
+pub(super) fn add_to(report: &mut TargetReport, plan: &KubePlan, bound: &BTreeSet<String>) {
     let created = || {
         let objects = plan.objects.iter();
         objects.filter(|it| {
@@ -26,13 +27,12 @@ pub(super) fn add_to(report: &mut TargetReport, plan: &KubePlan) {
     for claim in created().filter(|it| {
         decide::is_claim(&it.name)
             && !failed.contains(&it.path)
-            && !plan.pending_claims.contains(&it.name)
-            && !plan.volumes.unchecked.contains(&it.name)
             && it.volume().is_none_or(|name| !failed.contains(&volume_name(&name).to_string()))
     }) {
         let spec = &claim.value()["spec"];
         let group = match claim.volume() {
-            Some(volume) if !volumes.contains(&volume) => &mut reattached,
+            Some(volume) if bound.contains(&volume) => &mut reattached,
+            Some(volume) if !volumes.contains(&volume) => continue,
             None if spec["dataSource"].is_null() && spec["dataSourceRef"].is_null() => &mut empty,
             _ => &mut unverified,
         };

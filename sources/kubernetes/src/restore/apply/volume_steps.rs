@@ -18,9 +18,9 @@ use crate::restore::rules::reclaim::{self, VolumePatch};
 use crate::restore::volume_plan::{VolumeResults, VolumeStep, volume_name};
 
 /// The field manager of these patches. Unlike the restore's own, it keeps its fields.
-const MANAGER: &str = "strongroom-volumes";
+pub(super) const MANAGER: &str = "strongroom-volumes";
 /// Timeout for a reserved volume to be bound. By default, Kubernetes retries every 15 seconds.
-const BINDING_DEADLINE: Duration = Duration::from_secs(45);
+pub(super) const BINDING_DEADLINE: Duration = Duration::from_secs(45);
 
 /// The reason why a step failed, and its description.
 pub(super) type StepFailure = (Failure, String);
@@ -96,6 +96,9 @@ impl PlanExecutor<'_> {
         let mut tries = 0;
         loop {
             let live = kind.read(self.api, &name).await?;
+            if reclaim::is_being_erased(&live) {
+                lock(&self.volumes).erasing.insert(volume.to_owned());
+            }
             let Some((mut patch, note)) = decide(&live) else { return Ok(live) };
             patch["metadata"]["resourceVersion"] = live["metadata"]["resourceVersion"].clone();
             let request = || {
@@ -137,12 +140,23 @@ impl PlanExecutor<'_> {
         claim: &ObjectName,
         uid: Option<&str>,
     ) -> Result<(), StepFailure> {
-        let decide = |live: &Value| {
-            reclaim::reservation(live, claim, uid)
-                .filter(|_| reclaim::other_claim(live, claim).is_none())
+        let may_be_erased = || {
+            self.plan.volumes.early.erasing.contains(volume)
+                || lock(&self.volumes).erasing.contains(volume)
+        };
+        let decide = |live: &Value| match may_be_erased() {
+            true => reclaim::retention(live),
+            false => reclaim::reservation(live, claim, uid)
+                .filter(|_| reclaim::other_claim(live, claim).is_none()),
         };
         let live = self.patch_volume(volume, decide).await;
         let live = live.map_err(|it| step_failure(&format!("reserve the volume {volume}"), &it))?;
+        if may_be_erased() {
+            let step =
+                format!("check that the disk of {volume} still exists, or else delete {claim}");
+            let note = format!("Kubernetes may have begun to erase the volume {volume}");
+            return Err((FailureReason::Blocked.with_step(step), note));
+        }
         match reclaim::other_claim(&live, claim) {
             Some(other) => Err((
                 FailureReason::Changed.into(),
@@ -170,9 +184,14 @@ impl PlanExecutor<'_> {
             if step.is_doomed {
                 self.retain(&step.volume).await?;
             }
-            if !step.attaches
-                || self.plan.restored_claim(step).is_none_or(|it| it.target.is_swapped)
-            {
+            let Some(planned) = self.plan.restored_claim(step).filter(|_| step.attaches) else {
+                return Ok(());
+            };
+            if step.is_recreated {
+                let recreated = self.recreate_volume(&step.volume).await;
+                recreated.map_err(|it| step_failure("create it again", &it))?;
+            }
+            if planned.target.is_swapped {
                 return Ok(());
             }
             let claim = match self.read(&step.claim).await {
@@ -198,7 +217,11 @@ impl PlanExecutor<'_> {
             if live["spec"]["volumeName"].as_str().is_some_and(|it| it != volume) {
                 break;
             }
-            if reclaim::is_bound(&self.read(&volume_name(volume)).await.ok()?, &live) {
+            let is_bound = match self.read(&volume_name(volume)).await {
+                Err(ApiFailure::Forbidden { .. }) => live["status"]["phase"] == "Bound",
+                read => reclaim::is_bound(&read.ok()?, &live),
+            };
+            if is_bound {
                 return Some(live);
             }
             tokio::time::sleep(POLL_INTERVAL).await;

@@ -7,6 +7,7 @@ use super::assigned_fields;
 use crate::objects::json_fields::text;
 use crate::objects::name::{KindName, ObjectName};
 use crate::objects::normalize::RECLAIM_ANNOTATION;
+use crate::volume_guard::marks::{ERASE_AFTER, erasure_date};
 
 pub(crate) const POLICY: &str = "persistentVolumeReclaimPolicy";
 /// A UID that no PVC has.
@@ -19,7 +20,12 @@ pub(crate) fn is_retained(volume: &Value) -> bool {
     volume["spec"][POLICY] == "Retain"
 }
 
-fn claim_uid(volume: &Value) -> &str {
+/// Returns whether a provisioner may be erasing the disk. No patch stops it once it has begun.
+pub(crate) fn is_being_erased(volume: &Value) -> bool {
+    volume["status"]["phase"] == "Released" && !is_retained(volume)
+}
+
+pub(crate) fn claim_uid(volume: &Value) -> &str {
     text(&volume["spec"]["claimRef"]["uid"])
 }
 
@@ -53,7 +59,7 @@ pub(crate) fn other_claim(volume: &Value, claim: &ObjectName) -> Option<String> 
 }
 
 /// Returns the patch after which only a PVC with this name can bind the volume. It is not needed if
-/// the volume is bound to the PVC with this `uid`.
+/// the volume is bound to the PVC with this `uid`. The same patch takes the volume out of the bin.
 pub(crate) fn reservation(
     volume: &Value,
     claim: &ObjectName,
@@ -62,13 +68,17 @@ pub(crate) fn reservation(
     let note = match claim_uid(volume) {
         _ if volume["spec"]["claimRef"].is_null() => format!("it is reserved for {claim}"),
         bound if bound.is_empty() || Some(bound) == uid => return None,
+        _ if erasure_date(volume).is_some() => {
+            format!("it is taken out of the bin, and reserved for {claim}")
+        }
         _ => format!(
             "its claimRef to the UID of a deleted PVC is cleared, which reserves it for {claim}"
         ),
     };
     let reference = json!({"apiVersion": "v1", "kind": claim.kind.kind, "namespace": claim.namespace,
         "name": claim.name, "uid": null, "resourceVersion": null});
-    Some((json!({"spec": {"claimRef": reference}}), note))
+    let metadata = json!({"annotations": {ERASE_AFTER: null}});
+    Some((json!({"metadata": metadata, "spec": {"claimRef": reference}}), note))
 }
 
 /// Returns the patch that keeps the next PVC with this name from binding a volume that is reserved

@@ -41,3 +41,20 @@ fn only_a_replaced_policy_returns_and_only_for_a_new_bound_claim() {
         assert_eq!((apply(&mut disk, patch), text(&disk["spec"][POLICY])), (is_replaced, policy));
     }
 }
+
+#[test]
+fn one_patch_takes_a_volume_out_of_the_bin_and_keeps_retain() {
+    let name = ObjectName::parse(b"core/PersistentVolumeClaim/shop/data").unwrap();
+    let mut disk = volume("Retain");
+    disk["status"]["phase"] = "Released".into();
+    disk["metadata"]["annotations"] =
+        json!({RECLAIM_ANNOTATION: "Delete/1", ERASE_AFTER: "1/2027-01-08T00:00:00Z"});
+    assert!(!is_being_erased(&disk));
+    let (patch, note) = reservation(&disk, &name, None).unwrap();
+    json_patch::merge(&mut disk, &patch);
+    assert!(note.contains("bin") && is_retained(&disk) && claim_uid(&disk).is_empty());
+    assert_eq!(disk["metadata"]["annotations"], json!({RECLAIM_ANNOTATION: "Delete/1"}));
+
+    disk["spec"][POLICY] = "Delete".into();
+    assert!(is_being_erased(&disk) && !is_being_erased(&volume("Delete")));
+}

@@ -11,12 +11,14 @@ use crate::api::ApiFailure;
 use crate::objects::json_fields::elements;
 use crate::objects::name::ObjectName;
 use crate::objects::normalize::REPLACED_ANNOTATION;
+use crate::objects::terminating;
 use crate::restore::apply::claim_users::is_irreplaceable;
 use crate::restore::apply::claim_users::{ClaimUsers, irreplaceable_pods, pod_names};
 use crate::restore::apply::rejections::{classify, describe_failure};
 use crate::restore::plan::{ActionGround, KubePlan, LiveObject, PlannedObject, join_names};
 use crate::restore::rules::{assigned_fields, decide};
 use crate::restore::{KubeOptions, has_own_label};
+use crate::volume_guard::marks::erasure_date;
 
 /// How a live PVC relates to the volume that it has in the backup.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -25,7 +27,7 @@ enum Detachment {
     Unbound,
     /// Only a new PVC can have that volume.
     Replaceable,
-    /// The backed-up volume is gone, or is being deleted.
+    /// The backed-up volume is gone, or is being deleted along with the PVC.
     Lost,
 }
 
@@ -114,10 +116,19 @@ impl DetachedClaims<'_> {
 
     fn state(&self, claim: &PlannedObject, live: &Value) -> Option<Detachment> {
         let volume = claim.volume()?;
-        Some(match (self.volumes.may_have_data(&volume), claim.target.is_terminating) {
+        let has_data = self.volumes.may_have_data(&volume) && !self.is_deleted_with(&volume, live);
+        Some(match (has_data, claim.target.is_terminating) {
             (true, false) if live["spec"]["volumeName"].is_null() => Detachment::Unbound,
             (true, _) => Detachment::Replaceable,
             (false, _) => Detachment::Lost,
+        })
+    }
+
+    /// Returns whether a volume is terminating, and remains only as long as this PVC does.
+    fn is_deleted_with(&self, volume: &str, claim: &Value) -> bool {
+        self.volumes.get(volume).into_iter().flatten().any(|it| {
+            terminating::deletion_timestamp(it).is_some()
+                && it["spec"]["claimRef"]["uid"] == claim["metadata"]["uid"]
         })
     }
 
@@ -179,13 +190,15 @@ impl DetachedClaims<'_> {
     /// Describes the difference, with the names of both volumes.
     fn describe(&self, claim: &PlannedObject, live: &Value) -> String {
         let earlier = claim.volume().unwrap_or_default();
+        let date = self.volumes.get(&earlier).into_iter().flatten().find_map(erasure_date);
+        let in_bin = date.map(|date| format!("is in the bin until {date}"));
         let place = match (self.volumes.may_have_data(&earlier), self.volumes.get(&earlier)) {
-            (false, Some(Ok(_))) => "is being deleted",
+            _ if self.is_deleted_with(&earlier, live) => "is being deleted",
             (false, _) => "no longer exists",
             (_, Some(Ok(_))) if assigned_fields::replaced_volume(live) == Some(&earlier) => {
                 "is the one that a restore has replaced since, so check that this backup is the right one"
             }
-            (_, Some(Ok(_))) => "still exists",
+            (_, Some(Ok(_))) => in_bin.as_deref().unwrap_or("still exists"),
             (_, Some(Err(ApiFailure::NotFound))) => "was retained, so its disk may still exist",
             _ => "cannot be read",
         };

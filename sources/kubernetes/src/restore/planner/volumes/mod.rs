@@ -23,7 +23,7 @@ use serde_json::Value;
 use crate::api::kinds::ServedKinds;
 use crate::api::{ApiFailure, KubeApi};
 use crate::objects::name::{KindName, ObjectName};
-use crate::objects::{normalize, terminating};
+use crate::objects::normalize;
 use crate::restore::KubeOptions;
 use crate::restore::plan::{PlannedObject, SelectedObject};
 use crate::restore::rules::{assigned_fields, decide, reclaim};
@@ -140,13 +140,13 @@ impl LiveVolumes {
         self.retained.contains(name)
     }
 
+    fn is_missing(&self, name: &str) -> bool {
+        matches!(self.get(name), Some(Err(ApiFailure::NotFound)))
+    }
+
     /// Returns whether a PVC could still get the data of this volume.
     fn may_have_data(&self, name: &str) -> bool {
-        match self.get(name) {
-            Some(Ok(live)) => terminating::deletion_timestamp(live).is_none(),
-            Some(Err(ApiFailure::NotFound)) => self.is_retained_in_backup(name),
-            _ => true,
-        }
+        !self.is_missing(name) || self.is_retained_in_backup(name)
     }
 }
 

@@ -10,6 +10,7 @@ use crate::objects::name::KindName;
 use crate::restore::KubeOptions;
 use crate::restore::plan::{KubePlan, join_names};
 use crate::restore::rules::{assigned_fields, decide, reclaim};
+use crate::volume_guard::marks::erasure_date;
 
 /// Names the released volumes of the planned PVCs, and of the namespaces in which a custom resource is
 /// created, or is restored without any PVC. Its operator may need them.
@@ -46,7 +47,9 @@ pub(crate) async fn warning(plan: &KubePlan, options: &KubeOptions) -> Option<St
                 .iter()
                 .flat_map(|it| &it.1)
                 .any(|it| assigned_fields::replaced_volume(it) == Some(name));
-            left.extend((!is_replaced).then(|| format!("{name} (of {namespace}/{user})")));
+            let bin = erasure_date(volume).map(|it| format!(", in the bin until {it}"));
+            let bin = bin.unwrap_or_default();
+            left.extend((!is_replaced).then(|| format!("{name} (of {namespace}/{user}{bin})")));
         }
     }
     (!left.is_empty()).then(|| {

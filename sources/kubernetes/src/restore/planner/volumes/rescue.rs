@@ -90,6 +90,7 @@ pub(crate) async fn plan(
             Some(Ok(live)) => {
                 assigned_fields::is_released(&volume_name(&volume).kind, live)
                     || terminating::deletion_timestamp(live).is_some()
+                        && claim.target.uid.as_deref() == Some(reclaim::claim_uid(live))
             }
             _ => false,
         };
@@ -167,19 +168,27 @@ impl VolumeRole {
             _ => return,
         };
         let is_doomed = self.is_doomed;
-        let retention = reclaim::retention(live).filter(|_| is_doomed || self.is_swapped);
+        let is_terminating = terminating::deletion_timestamp(live).is_some();
+        let is_recreated = self.attaches
+            && is_terminating
+            && self.uid.as_deref() != Some(reclaim::claim_uid(live));
+        let retention =
+            reclaim::retention(live).filter(|_| is_doomed || self.is_swapped || is_recreated);
         let mut retained = live.clone();
         retention.iter().for_each(|(patch, _)| json_patch::merge(&mut retained, patch));
         if self.is_doomed && !reclaim::is_retained(live) {
             plan.volumes.endangered.insert(name.clone(), self.claim.clone());
         }
-        let attaches = self.attaches && terminating::deletion_timestamp(live).is_none();
+        let attaches = self.attaches && !is_terminating || is_recreated;
         let reservation =
             reclaim::reservation(live, &self.claim, self.uid.as_deref()).filter(|_| attaches);
         let earlier = reclaim::pending_policy(&retained, self.uid.as_deref())
             .filter(|_| attaches && !options.is_undo() && !volumes.is_retained_in_backup(&name));
         let mut notes: Vec<String> =
             retention.into_iter().chain(reservation).map(|it| it.1).collect();
+        if is_recreated {
+            notes.insert(0, "it is being deleted, so it is created again for the same disk".into());
+        }
         notes.extend(earlier.map(|policy| {
             format!("its reclaim policy returns to {policy} if the volume guard is in force")
         }));
@@ -190,6 +199,9 @@ impl VolumeRole {
         if let Some(index) = plan.index_of(&volume_name(&name)) {
             // A write of the volume itself must not reverse the step, nor the step count as a difference.
             let object = &mut plan.objects[index];
+            if is_recreated {
+                object.propose(ActionGround::Completion, RestoreAction::Unchanged, "exists");
+            }
             let mut wanted = object.value();
             if reclaim::is_retained(&retained)
                 && assigned_fields::retain_data(&object.name.kind, &mut wanted)
@@ -204,8 +216,15 @@ impl VolumeRole {
             object.reason += &format!("; {reason}");
         }
         let path = volume_name(&name).to_string();
-        let step =
-            VolumeStep { volume: name, claim: self.claim, is_doomed, attaches, puts_back, reason };
+        let step = VolumeStep {
+            volume: name,
+            claim: self.claim,
+            is_doomed,
+            attaches,
+            is_recreated,
+            puts_back,
+            reason,
+        };
         plan.volumes.steps.insert(path, step);
     }
 }
