@@ -23,6 +23,7 @@ use crate::api::ApiFailure;
 use crate::objects::json_fields::text;
 use crate::objects::name::{KindName, ObjectName};
 use crate::objects::normalize;
+use crate::objects::stateful_set::{claim_prefixes, ordinal};
 use crate::restore::plan::{LiveObject, PlannedObject};
 use crate::restore::rules::{reclaim, volume};
 use crate::restore::volume_plan::volume_name;
@@ -34,6 +35,8 @@ const QUOTA_DEADLINE: Duration = Duration::from_secs(30);
 const MAX_CONCURRENT_WORKLOADS: usize = 16;
 const POD_INTERVAL: Duration = Duration::from_secs(2);
 const QUOTA_MESSAGE: &str = "exceeded quota";
+/// The annotation that is set and removed again to make a controller look at an object.
+const RETRY_ANNOTATION: &str = "strongroom.internal/retry";
 
 impl PlannedObject {
     /// Returns the volume that a PVC had when the restore was planned.
@@ -289,10 +292,33 @@ impl PlanExecutor<'_> {
             result.outcome = ItemOutcome::Recreated;
         }
         result.lacks.push(format!("it is bound to the volume {volume}"));
+        if let Err(failure) = self.wake_stateful_sets(&claim.name).await {
+            result.lacks.push(format!("its pod may take 17 minutes to start: {failure}"));
+        }
         result
             .lacks
             .extend(replaced.map(|it| format!("the volume {it} is kept until you delete it")));
         result
+    }
+
+    /// Makes the StatefulSets of a PVC create their pods now. Their controller does not watch PVCs, and
+    /// backs off while one is terminating.
+    async fn wake_stateful_sets(&self, claim: &ObjectName) -> Result<(), ApiFailure> {
+        let Some(kind) = self.plan.kinds.get(&KindName::new("apps", "StatefulSet")) else {
+            return Ok(());
+        };
+        let namespace = claim.namespace.as_deref();
+        let mut sets = self.plan.list_live(&kind.name, namespace).await?;
+        sets.retain(|it| ordinal(&claim.name, &Vec::from_iter(claim_prefixes(it))).is_some());
+        for set in sets {
+            let name = kind.object(namespace, text(&set["metadata"]["name"]));
+            for value in [Some(&claim.name), None] {
+                let patch = json!({"metadata": {"annotations": {RETRY_ANNOTATION: value}}});
+                let request = || merge_patch_request(kind, &name, &patch);
+                self.api.request(&kind.describe_request("patch", namespace), request).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Makes a PVC that another client created ask for this volume. Returns whether it exists.
