@@ -466,6 +466,10 @@ pub(crate) fn backup_content(
     let all_managers = managed_fields::take(&mut object).unwrap_or_default();
     let created = object["metadata"]["creationTimestamp"].as_str();
     let created = created.and_then(|it| it.parse().ok()).map(jiff::Timestamp::as_second);
+    if crate::volume_guard::marks::erasure_date(&object).is_some() {
+        // A volume in the bin has `Retain` only until its disk is erased.
+        object["spec"]["persistentVolumeReclaimPolicy"] = "Delete".into();
+    }
     normalize::normalize(&kind.name, &mut object, keeps_status);
     if let Some(status) = essential.filter(|_| !keeps_status) {
         object["status"] = status;

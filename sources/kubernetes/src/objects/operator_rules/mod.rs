@@ -256,7 +256,10 @@ pub(crate) fn kept_status(rules: &[&OperatorRule], object: &Value) -> Option<Val
 
 /// Returns the part of a status that is backed up even if the whole status is not.
 pub(crate) fn essential_status(kind: &KindName, object: &Value) -> Option<Value> {
-    object.get("status")?;
+    let status = object.get("status")?;
+    if kind.is("", "PersistentVolume") {
+        return Some(serde_json::json!({"phase": status.get("phase")?}));
+    }
     crate::objects::rollout::status_to_back_up(kind, object)
         .or_else(|| crate::objects::autoscaler::status_to_back_up(kind, object))
         .or_else(|| kept_status(&BUILT_IN.matching(kind, &[], object, false), object))

@@ -78,16 +78,17 @@ pub(super) async fn plan(
     tokens::remove_invalid_tokens(api, kinds, objects).await;
     let classes = storage_classes::adapt(api, options, objects).await;
     // An impersonated account cannot read volumes.
-    let live_volumes = volumes::free_claims(&own, kinds, objects).await;
+    let mut live_volumes = volumes::free_claims(&own, kinds, objects).await;
+    if identity.is_same && !options.is_undo() {
+        bound_volumes::skip_erased(&mut plan, options, &mut live_volumes).await;
+    }
+    let KubePlan { api, kinds, objects, .. } = &mut plan;
     let lost = volumes::workload_claims::keep_rescuable(objects, &added.used, &live_volumes);
     let snapshots = volume_snapshots::plan_snapshots(api, kinds, objects).await;
 
     // Decide their actions, and their order.
     comparison::compare(&mut plan, options).await?;
     apply_guards(&mut plan, backup, options, &identity, &snapshots).await?;
-    if identity.is_same && options.choice.include.is_empty() {
-        bound_volumes::skip_erased(&mut plan).await;
-    }
     volumes::rescue::plan(&mut plan, (&own, options), live_volumes, added.siblings).await;
     let released = volumes::released_volumes::warning(&plan, options).await;
     plan.warnings.extend(lost.into_iter().chain(released));
@@ -160,7 +161,16 @@ async fn apply_guards(
     terminating_objects::skip_terminating(objects, !include.is_empty());
     agent_secrets::skip_agent_secrets(objects);
     // The remaining steps depend on the actions of other objects.
-    warnings.extend(bound_volumes::skip_released(backup, options, objects).await?);
+    let pair =
+        |it: &PlannedObject| Some([bound_volumes::next_claim(it, options)?, it.name.clone()]);
+    let names: HashSet<ObjectName> = objects.iter().filter_map(pair).flatten().collect();
+    let then = selection::read_backed_up(backup, options, |name| names.contains(name)).await?;
+    warnings.extend(bound_volumes::skip_released(
+        (backup, &then),
+        options,
+        objects,
+        identity.is_same,
+    ));
     if include.is_empty() {
         bound_volumes::skip_unclaimed(backup, options, objects, &pods).await?;
     }

@@ -488,14 +488,14 @@ async fn kubernetes_released_volumes_are_not_offered_to_later_claims() {
     let test = async {
         user.script(r#"deploy; make "$(disk gone)" "$(disk reused)" "$(disk static)""#).await;
         let volumes = user.volumes().await;
-        let released = format!("pv/{} pv/{}", volumes["gone"], volumes["reused"]);
-        user.script(&format!(
-            "kubectl annotate {released} pv.kubernetes.io/provisioned-by=example.com/disk"
-        ))
-        .await;
+        let released =
+            ["gone", "reused", "static"].map(|it| format!("pv/{}", volumes[it])).join(" ");
         user.script(r#"k delete pvc gone reused static; make "$(disk reused)""#).await;
+        // An admin can reserve a volume for a PVC that does not exist yet.
         user.script(&format!(
-            "kubectl wait {released} --for 'jsonpath={{.status.phase}}=Released'; backup"
+            "make '{{apiVersion: v1, kind: PersistentVolume, metadata: {{name: spare}}, spec: {{accessModes: [ReadWriteOnce],
+                capacity: {{storage: 1Gi}}, hostPath: {{path: /nowhere}}, claimRef: {{namespace: ledger, name: later}}}}}}'
+            kubectl wait {released} --for 'jsonpath={{.status.phase}}=Released'; backup"
         ))
         .await;
 
@@ -503,20 +503,10 @@ async fn kubernetes_released_volumes_are_not_offered_to_later_claims() {
         let uids = format!("kubectl get {released} -o 'jsonpath={{..claimRef.uid}}'");
         let before = user.script(&uids).await;
         assert_eq!(user.script(&format!("{command} >&2; {uids}")).await, before);
-        let report = user
-            .script(&format!(
-                "kubectl delete {released} pv/{}; {command} --backup 1",
-                volumes["static"]
-            ))
-            .await;
-        assert_mentions(
-            report,
-            &[
-                "were released at the time",
-                &format!("Exclude those that were released: {}", volumes["static"]),
-            ],
-        );
-        user.script(&format!("lacks pv {}; lacks pv {}", volumes["gone"], volumes["reused"])).await;
+        let report =
+            user.script(&format!("kubectl delete {released} pv/spare; {command} --backup 1")).await;
+        assert_mentions(report, &["no PVC in the backup uses them", &volumes["static"]]);
+        user.script(&format!("lacks {released}; kubectl get pv spare")).await;
         user.script(&format!("restore --backup 1 {released}; kubectl get {released}")).await;
     };
     simulation.run(test).await;

@@ -3,17 +3,16 @@
 //! Existing volumes keep the settings that they have acquired. A volume whose PVC is skipped is
 //! also skipped, because the next PVC of that name would bind to it.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use backup::opened::OpenedBackup;
 use backup::patterns::Patterns;
 use backup::restore::{RestoreAction, contents};
-use bundle::{Completeness, ItemKey, SourceStatus};
 use serde_json::{Value, json};
 
+use super::LiveVolumes;
 use crate::api::ApiFailure;
-use crate::objects::catalog::KindCatalog;
 use crate::objects::name::ObjectName;
 use crate::objects::{managed_fields, normalize, terminating};
 use crate::restore::apply::compare::ObjectObservation;
@@ -21,11 +20,19 @@ use crate::restore::plan::{ActionGround, KubePlan, PlannedObject, join_names};
 use crate::restore::rules::decide::{self, LiveObjectState};
 use crate::restore::rules::{order, reclaim, volume};
 use crate::restore::{KubeOptions, KubeRestoreError};
+use crate::volume_guard::marks::ERASE_AFTER;
+
+const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
+const GUARD_POLICY: &[u8] =
+    b"admissionregistration.k8s.io/ValidatingAdmissionPolicy/strongroom-volume-guard";
+
+const ERASED_REASON: &str = "no PVC uses it, and its reclaim policy has erased its disk";
 
 const PVC_SKIPPED_REASON: &str =
     "its PVC is skipped, and the next PVC with that name would bind to it";
 
-const RELEASED_REASON: &str = "no PVC used it at the time of the backup, and the next PVC with its old name would get its data";
+const RELEASED_REASON: &str =
+    "no PVC in the backup uses it, and the next PVC with its old name would get its data";
 
 /// Copies the live object's lasting settings into the planned object, and returns the
 /// updated observation.
@@ -71,28 +78,52 @@ pub(crate) fn keep_live_settings(
     seen
 }
 
-/// Skips the missing volumes whose disks Kubernetes has erased with their PVCs, unless these are restored.
-pub(crate) async fn skip_erased(plan: &mut KubePlan) {
-    let is_erasable = |it: &PlannedObject| {
-        it.action == RestoreAction::Create && it.value()["spec"][reclaim::POLICY] == "Delete"
-    };
-    let volumes = plan.objects.iter().enumerate().filter_map(|(index, volume)| {
-        let claim =
-            claim(volume).filter(|it| plan.index_of(it).is_none() && is_erasable(volume))?;
-        Some((index, claim))
+/// Skips the missing volumes whose disks Kubernetes has erased with their PVCs, and gives those PVCs
+/// new ones. Call it before the objects are compared with the cluster.
+pub(crate) async fn skip_erased(
+    plan: &mut KubePlan,
+    options: &KubeOptions,
+    volumes: &mut LiveVolumes,
+) {
+    let erasable = plan.objects.iter().enumerate().filter_map(|(index, volume)| {
+        let (claim, value) = (claim(volume)?, volume.value());
+        // The disk of a static volume usually outlives it.
+        let is_provisioned = value["metadata"]["annotations"][PROVISIONED_BY].is_string();
+        (value["spec"][reclaim::POLICY] == "Delete"
+            && (is_provisioned || plan.index_of(&claim).is_none())
+            && !volume.is_explicitly_selected(&options.choice.include))
+        .then(|| ((index, volume.name.name.clone()), claim))
     });
-    let (indexes, claims): (Vec<_>, Vec<_>) = volumes.unzip();
-    for (index, (_, live)) in indexes.into_iter().zip(plan.read_live(claims).await) {
-        let volume = &mut plan.objects[index];
-        if live.map_or_else(
-            |it| it == ApiFailure::NotFound,
-            |it| it["spec"]["volumeName"] != volume.name.name,
-        ) {
-            volume.skip(
-                ActionGround::Exclusion,
-                "no PVC uses it, and its reclaim policy has erased its disk",
-            );
+    let mut erasable = Vec::from_iter(erasable);
+    volumes.read(&plan.api, &plan.kinds, erasable.iter().map(|it| it.0.1.clone()).collect()).await;
+    erasable.retain(|it| volumes.is_missing(&it.0.1));
+    let (missing, claims): (Vec<_>, Vec<_>) = erasable.into_iter().unzip();
+    let mut erased = Vec::new();
+    for ((index, name), (claim, live)) in missing.into_iter().zip(plan.read_live(claims).await) {
+        if !live.map_or_else(|it| it == ApiFailure::NotFound, |it| it["spec"]["volumeName"] != name)
+        {
+            continue;
         }
+        plan.objects[index].skip(ActionGround::Exclusion, ERASED_REASON);
+        let user =
+            plan.index_of(&claim).filter(|at| plan.objects[*at].volume().as_ref() == Some(&name));
+        if let Some(at) = user {
+            let value = plan.objects[index].value();
+            let disk = value["spec"]["csi"]["volumeHandle"].as_str().unwrap_or(&name);
+            erased.push(format!("pv/{name} (disk {disk}, of {claim})"));
+            let claim = &mut plan.objects[at];
+            claim.clear_volume();
+            claim.remark = "it gets a new, empty volume, because its disk was erased";
+            claim.backup.lost_volume = Some(name);
+        }
+    }
+    if !erased.is_empty() {
+        plan.warnings.push(format!(
+            "these volumes are gone, and their reclaim policy Delete erases the disk, so their PVCs get no \
+             data back: {}. If a disk has survived, restore its PV by name, and then repeat this restore \
+             with --reattach-volumes",
+            join_names(erased)
+        ));
     }
 }
 
@@ -102,79 +133,60 @@ pub(crate) fn claim(volume: &PlannedObject) -> Option<ObjectName> {
     terminating::claim(&volume.name, &backup::json::parse(&volume.bytes).ok()?)
 }
 
-/// Skips the volumes that were released at the time of the backup, and returns the warnings. A backup has
-/// neither their phase nor the UID of their PVC, so they would be restored as reserved for that name.
-pub(crate) async fn skip_released(
-    backup: &OpenedBackup,
+/// Returns the PVC for which the restore would reserve a missing or released volume.
+pub(crate) fn next_claim(volume: &PlannedObject, options: &KubeOptions) -> Option<ObjectName> {
+    (volume.action == RestoreAction::Create || volume.target.is_released).then_some(())?;
+    Some(decide::mapped(&claim(volume)?, &options.namespaces))
+}
+
+/// Skips the volumes that may have been released at the time of the backup, which would be restored
+/// as reserved for the name of their former PVC. Returns the warnings, which also name the disks that
+/// another cluster adopts while the volume guard of the first may still erase them.
+pub(crate) fn skip_released(
+    (backup, backed_up): (&OpenedBackup, &BTreeMap<ObjectName, Value>),
     options: &KubeOptions,
     objects: &mut [PlannedObject],
-) -> Result<Vec<String>, KubeRestoreError> {
-    if backup.is_safety_file() || !options.namespaces.is_empty() {
-        return Ok(Vec::new());
-    }
-    let manifest = backup.manifest();
-    let is_selected = |it: &&SourceStatus| {
-        options.choice.sources.as_ref().is_none_or(|all| all.contains(&it.source))
-    };
-    let sources = Vec::from_iter(manifest.source_statuses.iter().filter(is_selected).map(|it| {
-        let metadata = manifest.metadata.get(&it.source).map_or(&[][..], Vec::as_slice);
-        (it, KindCatalog::decode(metadata).selected_paths())
-    }));
-    let place = |status: &SourceStatus, name: &ObjectName| {
-        let key = ItemKey { source: status.source.clone(), path: name.to_string().into_bytes() };
-        manifest.items.binary_search_by(|it| it.key.cmp(&key)).ok()
-    };
-    let (mut released, mut unclear, mut claims) = (Vec::new(), Vec::new(), Vec::new());
-    for (index, volume) in objects.iter().enumerate() {
-        let is_freed = volume.action == RestoreAction::Create || volume.target.is_released;
-        let Some(claim) = claim(volume).filter(|_| is_freed) else { continue };
-        let Some((status, selects)) = sources.iter().find(|it| place(it.0, &volume.name).is_some())
-        else {
-            continue;
+    is_same_cluster: bool,
+) -> Vec<String> {
+    let has_guard = backup.manifest().items.iter().any(|it| it.key.path == GUARD_POLICY);
+    let (mut released, mut adopted) = (Vec::new(), Vec::new());
+    for volume in objects.iter_mut().filter(|_| !backup.is_safety_file()) {
+        let Some(claim) = next_claim(volume, options) else { continue };
+        let Some(then) = backed_up.get(&volume.name) else { continue };
+        let (name, is_created) = (volume.name.name.clone(), volume.action == RestoreAction::Create);
+        // Older backups lack the phase.
+        let phase = then["status"]["phase"].as_str();
+        let is_wanted = match backed_up.get(&claim).and_then(|it| it["spec"]["volumeName"].as_str())
+        {
+            Some(used) => used == name,
+            None => is_created && matches!(phase, Some("Pending" | "Available" | "Bound")),
         };
-        // An admin can reserve a static volume for a PVC that does not exist yet.
-        let was_bound = volume.target.is_released
-            || volume.value()["metadata"]["annotations"]["pv.kubernetes.io/provisioned-by"]
-                .is_string();
-        let would_list =
-            status.state == Completeness::Complete && selects(claim.to_string().as_bytes());
-        match place(status, &claim) {
-            Some(item) => claims.push((item, index)),
-            None if was_bound && would_list => released.push(index),
-            None => unclear.push(index),
+        if !is_wanted && !volume.is_explicitly_selected(&options.choice.include) {
+            volume.skip(ActionGround::Exclusion, RELEASED_REASON);
+            released.extend(is_created.then_some(name));
+        } else if is_created
+            && has_guard
+            && !is_same_cluster
+            && then["spec"][reclaim::POLICY] == "Delete"
+        {
+            adopted.push(name);
         }
     }
-    let items = Vec::from_iter(BTreeSet::from_iter(claims.iter().map(|it| it.0)));
-    let contents = contents(backup, &items).await?;
-    for (item, index) in claims {
-        let claim: Value =
-            contents.get(&item).and_then(|it| backup::json::parse(it).ok()).unwrap_or_default();
-        let used = claim["spec"]["volumeName"].as_str();
-        released.extend(used.is_some_and(|it| it != objects[index].name.name).then_some(index));
-    }
-    if !options.choice.include.is_empty() {
-        unclear.append(&mut released);
-    }
-    released
-        .iter()
-        .for_each(|index| objects[*index].skip(ActionGround::Exclusion, RELEASED_REASON));
-    released.retain(|index| !objects[*index].target.is_released);
-    let names = |indexes: Vec<usize>| {
-        (!indexes.is_empty())
-            .then(|| join_names(indexes.into_iter().map(|it| &objects[it].name.name)))
-    };
-    let released = names(released).map(|all| {
+    let released = (!released.is_empty()).then(|| {
         format!(
-            "these PVs are skipped, because they were released at the time of the backup: {all}"
+            "these PVs are skipped, because no PVC in the backup uses them: {}",
+            join_names(released)
         )
     });
-    let unclear = names(unclear).map(|all| {
+    let adopted = (!adopted.is_empty()).then(|| {
+        let patch = json!({"metadata": {"annotations": {ERASE_AFTER: null}}, "spec": {reclaim::POLICY: "Retain"}});
         format!(
-            "no PVC in the backup uses these PVs, and the next PVC with the name in their claimRef gets their \
-             data. Exclude those that were released: {all}"
+            "the original cluster erases these disks once they leave its bin. If it still exists, run this \
+             there: `kubectl patch pv {} -p '{patch}'`",
+            adopted.join(" ")
         )
     });
-    Ok(released.into_iter().chain(unclear).collect())
+    released.into_iter().chain(adopted).collect()
 }
 
 /// Skips volumes whose PVCs are skipped, or would be if they were selected. `pods` are the Pods in
