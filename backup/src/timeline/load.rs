@@ -22,13 +22,14 @@ use crate::items::secret_objects::helm_revision;
 use crate::opened::BackupReadError;
 use crate::progress::Progress;
 use crate::restore::RestoreItemSelection;
-use crate::source::loss::ObjectRules;
+use crate::source::loss::{Comparison, ObjectRules};
 use crate::store::BackupInfo;
 
 type Result<T> = std::result::Result<T, BackupReadError>;
 
 /// Maximum number of changes before a deletion that are checked for having spoiled the object.
 const SPOILING_STEPS_MAX: usize = 3;
+const CLAIMS: &[u8] = b"core/PersistentVolumeClaim/";
 
 /// Computes the changes between consecutive backups, given newest first, back to the first one
 /// older than `since`. Fails in the same cases as [`crate::history::search`].
@@ -304,6 +305,26 @@ impl<'t> LostItems<'t> {
         Ok(())
     }
 
+    /// Counts a PVC that has lost its volume as deleted. Git can recreate it before a backup misses it.
+    #[proto::boxed]
+    pub async fn mark_recreated_claims(&mut self) -> Result<()> {
+        let changes = self.versions.iter().enumerate();
+        let changes = changes
+            .filter(|(_, it)| it.successor.is_some() && it.item.key.path.starts_with(CLAIMS));
+        let (indexes, changes): (Vec<_>, Vec<_>) = changes.unzip();
+        let contents = self.sides(&changes).await?;
+        for (index, sides) in indexes.into_iter().zip(contents) {
+            let item = self.versions[index].item;
+            let rules = (self.histories.timeline.rules.of_object)(item);
+            if let Some(Comparison::Document(compare)) = rules.and_then(|it| (it.comparison)(item))
+                && sides.is_some_and(|[old, new]| compare(&old, &new).is_some())
+            {
+                self.versions[index].successor = None;
+            }
+        }
+        self.mark_restored().await
+    }
+
     /// Recognizes the deleted objects that a restore has recreated with other bytes, or replaced on purpose.
     async fn mark_restored(&mut self) -> Result<()> {
         let recreated = self.versions.iter().enumerate().filter_map(|(index, it)| {
@@ -326,9 +347,7 @@ impl<'t> LostItems<'t> {
             let key = &version.item.key;
             if reattached == Some(key) {
                 version.aftermath = Aftermath::Same;
-            } else if key.path.starts_with(b"core/PersistentVolumeClaim/")
-                && version.aftermath == Aftermath::Same
-            {
+            } else if key.path.starts_with(CLAIMS) && version.aftermath == Aftermath::Same {
                 reattached = Some(key);
             }
         }

@@ -133,9 +133,10 @@ pub(crate) async fn find(context: &RestoreContext<'_>) -> Result<Option<ChosenVe
     }
 }
 
-/// Turns a change into a deletion if a new rule took the ID of a deleted one between two backups.
+/// Turns a change into a deletion if a new rule or PVC replaced a deleted one between two backups.
 /// Returns the changes that may be either.
 async fn mark_replaced<'t>(lost: &mut LostItems<'t>) -> Result<Versions<'t>> {
+    lost.mark_recreated_claims().await?;
     let is_changed_rule =
         |it: &LostVersion<'_>| it.successor.is_some() && rule_key(it.item).is_some();
     let contents =
