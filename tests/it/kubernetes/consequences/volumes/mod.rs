@@ -4,6 +4,7 @@
 mod flux;
 mod guards;
 mod random;
+mod reattach;
 mod simulation;
 
 use std::cell::Cell;
