@@ -100,6 +100,7 @@ async fn dispatch(cli: Cli, context: &Context) -> Result<()> {
         }
         Command::Open(arguments) => Box::pin(commands::open::run(&arguments, context)).await,
         Command::Undo(arguments) => commands::undo::run(arguments, context).await,
+        Command::Volumes(arguments) => commands::volumes::run(arguments, context).await,
         Command::Source(verb) => commands::backup_sources::source::run(verb, context).await,
         Command::Vault(verb) => Box::pin(commands::backup_sources::vault::run(verb, context)).await,
         Command::Consul(verb) => {

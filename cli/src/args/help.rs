@@ -12,7 +12,7 @@ const EVERYDAY: [&str; 17] = [
 
 /// Listed by name only. A command that is in no list appears under "Other".
 const GROUPS: [(&str, &[&str]); 4] = [
-    ("Fleet tasks", &["checklist", "drill", "report", "task", "pending"]),
+    ("Fleet tasks", &["checklist", "drill", "report", "task", "pending", "volumes"]),
     ("Control plane", &["fleet", "coordinator", "node", "snapshot"]),
     ("Users and audit", &["user", "access", "audit"]),
     ("Backup sources", &["source", "vault", "consul", "neuvector"]),

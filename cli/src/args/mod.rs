@@ -113,6 +113,11 @@ pub enum Command {
     Restore(Box<restore::RestoreArgs>),
     /// Reverse this machine's last restore, or an earlier one
     Undo(crate::commands::undo::UndoArgs),
+    /// List, erase or keep the volumes of deleted PVCs
+    ///
+    /// Without a command, lists them. These commands need no coordinator. Select the cluster with
+    /// --kubeconfig and --context.
+    Volumes(crate::commands::volumes::VolumesArgs),
     /// Run kubectl, Helm, k9s or a shell against a backup, read-only
     Open(Box<crate::commands::open::OpenArgs>),
     /// Discover applications to back up in a cluster

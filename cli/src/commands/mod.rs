@@ -22,3 +22,4 @@ pub mod status;
 pub mod ui;
 pub mod undo;
 pub mod users;
+pub mod volumes;

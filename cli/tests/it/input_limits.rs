@@ -106,6 +106,7 @@ vault {list,verify} {@streamed,vault.snap --keys @}
 vault {list vault.snap,verify vault.snap,get vault.snap a,diff vault.snap vault.snap} {--seal-config,--seal-key} @
 vault get {@streamed a,vault.snap a --keys @}
 vault diff {@streamed vault.snap --keys shares.json,vault.snap @streamed --keys shares.json,vault.snap vault.snap --keys @}
+volumes --kubeconfig @
 ";
 
 /// Flags that are read only once a backup has such a source, a bucket has a fleet, or a journal has a cluster. They share their readers with the `ca`

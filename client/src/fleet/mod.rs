@@ -24,5 +24,6 @@ pub mod status;
 pub mod tasks;
 pub mod timeline;
 pub mod verdict;
+pub mod volumes;
 
 pub use self::settings::{BundleLocationView, ConfirmedView, TimePreview};

@@ -114,6 +114,20 @@ pub(crate) fn earlier_policy(volume: &Value, claim: &Value) -> Option<VolumePatc
         .then(|| (patch, format!("it is bound, and has its reclaim policy {policy} again")))
 }
 
+/// Returns whether the volume has `Retain` instead of a recorded policy.
+pub(crate) fn has_record(volume: &Value) -> bool {
+    replaced_policy(volume).is_some()
+}
+
+/// Like [`earlier_policy`], but also for the PVC that the volume had when it was retained. Only a
+/// user can tell that nothing is going to delete that PVC.
+pub(crate) fn put_back(volume: &Value, claim: &Value) -> Option<Value> {
+    let mut volume = volume.clone();
+    let record = format!("{}/{NO_UID}", replaced_policy(&volume)?.0);
+    volume["metadata"]["annotations"][RECLAIM_ANNOTATION] = record.into();
+    earlier_policy(&volume, claim).map(|(patch, _)| patch)
+}
+
 #[cfg(test)]
 #[path = "reclaim_tests.rs"]
 mod tests;

@@ -58,3 +58,19 @@ fn one_patch_takes_a_volume_out_of_the_bin_and_keeps_retain() {
     disk["spec"][POLICY] = "Delete".into();
     assert!(is_being_erased(&disk) && !is_being_erased(&volume("Delete")));
 }
+
+#[test]
+fn a_user_puts_back_only_for_a_claim_that_stays() {
+    let mut disk = volume("Delete");
+    assert!(put_back(&volume("Retain"), &claim("1")).is_none(), "a user has retained it");
+    let patch = retention(&disk);
+    assert!(apply(&mut disk, patch) && has_record(&disk));
+    let mut deleted = claim("1");
+    deleted["metadata"]["deletionTimestamp"] = "2027-01-01T00:00:00Z".into();
+    for claim in [deleted, claim("2"), Value::Null] {
+        assert!(put_back(&disk, &claim).is_none(), "{claim}");
+    }
+    let patch = put_back(&disk, &claim("1")).unwrap();
+    json_patch::merge(&mut disk, &patch);
+    assert!(disk["spec"][POLICY] == "Delete" && !has_record(&disk));
+}

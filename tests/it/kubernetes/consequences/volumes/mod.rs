@@ -1,6 +1,7 @@
 //! Tests that restores rescue the volumes that still exist. Each volume has a file, which the real
 //! controller manager erases with it.
 
+mod bin;
 mod flux;
 mod guards;
 mod random;
