@@ -18,6 +18,8 @@ use super::threshold::{GroupId, LostItem};
 use super::transition::SourceTransition;
 use crate::backup::findings_client::HELD_MAX;
 
+/// The kind of PVCs in a loss's scope.
+pub(super) const CLAIM_KIND: &str = "core/PersistentVolumeClaim";
 /// Maximum number of backups named in the message about an emptied source.
 const NAMED_MAX: usize = 8;
 /// Maximum number of namespaces that a message discloses.
@@ -441,8 +443,7 @@ pub(super) fn finding(context: &FindingContext<'_>, all: &[&LossIncident]) -> Op
     // Directories that were emptied together can have begun to lose files at different times.
     let earliest = all.iter().min_by_key(|it| it.since_ms).filter(|_| first.id != 0);
     let arguments = earliest.unwrap_or(first).restore_arguments(context, last_good);
-    let has_volumes =
-        first.scope.areas.values().any(|kinds| kinds.contains("core/PersistentVolumeClaim"));
+    let has_volumes = first.scope.areas.values().any(|kinds| kinds.contains(CLAIM_KIND));
     let server = sources::kind_named(&first.scope.source_kind).and_then(|it| it.loss.server);
     finding.remedy = match (first.is_undone, first.is_routine) {
         _ if first.has_returned => "no action is needed".to_owned(),

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use backup::source::loss_scope::LossScope;
 use proto::v1;
 
-use super::incident::{self, FindingContext, LossIncident, id_of};
+use super::incident::{self, CLAIM_KIND, FindingContext, LossIncident, id_of};
 use super::ledger::SourceLedger;
 use super::reader::list_backups;
 use super::{LossCheck, LossDetector};
@@ -169,7 +169,12 @@ impl LossCheck<'_> {
             let open = self.findings.list_open().await?;
             self.loss.assign_ids(&open);
         }
-        let [raise, clear] = self.outdated_findings();
+        let [mut raise, clear] = self.outdated_findings();
+        for finding in &mut raise {
+            if let Some(notice) = self.erasure_notice(finding).await {
+                finding.message = format!("{}; {notice}", finding.message);
+            }
+        }
         for finding in &raise {
             let v1::Finding { subject: source, kind, message, .. } = finding;
             match finding.severity() {
@@ -190,6 +195,22 @@ impl LossCheck<'_> {
         self.loss.is_saved = false;
         self.loss.refreshed_millis = None;
         self.refresh_incidents(true).await
+    }
+
+    /// Says until when the data can be recovered, for a loss that includes PVCs.
+    async fn erasure_notice(&self, finding: &v1::Finding) -> Option<String> {
+        let source = self.config.sources.iter().find(|it| it.name == finding.subject)?;
+        let mut namespaces: Vec<String> = Vec::new();
+        for it in &self.loss.ledger.sources.get(&source.name)?.incidents {
+            if it.id == id_of(finding) && it.kind().name == finding.kind && !it.is_undone {
+                let areas = it.scope.areas.iter().filter(|area| area.1.contains(CLAIM_KIND));
+                namespaces.extend(areas.map(|area| area.0.clone()));
+            }
+        }
+        namespaces.first()?;
+        let now = self.env.clock.now().as_millis().cast_signed();
+        let now = jiff::Timestamp::from_millisecond(now).ok()?;
+        source_kubernetes::volume_bin::erasure_notice(source, &namespaces, now).await
     }
 
     fn outdated_findings(&self) -> [Vec<v1::Finding>; 2] {
