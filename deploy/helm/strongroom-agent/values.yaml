@@ -38,10 +38,19 @@ vault:
   # Other keys of the source, which take precedence, such as server_name or address.
   source: {}
 
+# Keeps the volume of a deleted PVC for up to seven days, so that a restore returns its data. Needs Kubernetes 1.30.
+# Tearing down the cluster and uninstalling then need one more step. See docs/volumes.md.
+volumeGuard:
+  enabled: false
+  # StorageClasses whose volumes are erased with their PVCs, such as a fixed pool of local disks.
+  excludeStorageClasses: []
+
 # Lets teams restore their own namespace with a NamespaceRestore resource, and installs its CRD.
 # You also opt in each namespace. See docs/restore-requests.md.
 restoreRequests:
   enabled: false
+  # Allows requests without volumeGuard.enabled. A team's restore can then make an operator or a GitOps tool erase a volume.
+  withoutVolumeGuard: false
 
 # A full scan every night, in addition to the backup after each change.
 backups:

@@ -34,3 +34,6 @@ extraVolumes: [{name: neuvector-api, secret: {secretName: neuvector-api}}]
 extraVolumeMounts: [{name: neuvector-api, mountPath: /etc/neuvector-api, readOnly: true}]
 restoreRequests:
   enabled: true
+volumeGuard:
+  enabled: true
+  excludeStorageClasses: [local]

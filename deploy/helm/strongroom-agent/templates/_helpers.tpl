@@ -87,15 +87,19 @@ subjects:
 {{- toYaml $source -}}
 {{- end }}
 
-{{/* The sources. restoreRequests applies to the first one that backs up this cluster. */}}
+{{/* The sources. restoreRequests and volumeGuard apply to the first one that backs up this cluster. */}}
 {{- define "strongroom-agent.sources" -}}
 {{- $sources := deepCopy .Values.sources -}}
 {{- if (.Values.vault | default dict).enabled }}{{ $sources = append $sources (include "strongroom-agent.vaultSource" . | fromYaml) }}{{ end -}}
-{{- $isWanted := dig "restoreRequests" "enabled" false .Values.AsMap -}}
-{{- range $sources -}}
-  {{- if and $isWanted (eq .kind "kubernetes") (not .kubeconfig) }}{{ $_ := set . "restore_requests" true }}{{ $isWanted = false }}{{ end -}}
+{{- $own := dict -}}
+{{- range reverse $sources }}{{ if and (eq .kind "kubernetes") (not .kubeconfig) }}{{ $own = . }}{{ end }}{{ end -}}
+{{- range $value, $key := dict "restoreRequests" "restore_requests" "volumeGuard" "volume_guard" -}}
+  {{- if (get $.Values $value | default dict).enabled -}}
+    {{- if not $own }}{{ fail (print $value ".enabled is set, but no source backs up this cluster. Add one of kind kubernetes without a kubeconfig") }}{{ end -}}
+    {{- $_ := set $own $key true -}}
+  {{- end -}}
 {{- end -}}
-{{- if $isWanted }}{{ fail "restoreRequests.enabled is set, but no source backs up this cluster. Add one of kind kubernetes without a kubeconfig" }}{{ end -}}
+{{- with and $own.volume_guard (.Values.volumeGuard | default dict).excludeStorageClasses }}{{ $_ := set $own "volume_guard_exclude_classes" . }}{{ end -}}
 {{- toYaml $sources -}}
 {{- end }}
 

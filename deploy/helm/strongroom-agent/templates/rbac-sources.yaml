@@ -13,6 +13,11 @@ Each template lists the rules for one source, by namespace. The key "*" has the 
   - {apiGroups: [""], resources: [events], verbs: [create]}
   - {apiGroups: [""], resources: [serviceaccounts], resourceNames: [strongroom-restore], verbs: [impersonate]}
   {{- end }}
+  {{- if .volume_guard }}
+  # A policy in volume-guard.yaml limits these patches.
+  - {apiGroups: [""], resources: [persistentvolumes], verbs: [get, list, patch]}
+  - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [list]}
+  {{- end }}
   {{- if .controllers }}
   - {apiGroups: [apps], resources: [deployments, statefulsets], verbs: [get, list, watch]}
   - {apiGroups: [""], resources: [pods], verbs: [list]}

@@ -40,3 +40,8 @@
     {{- end }}
   {{- end }}
 {{- end }}
+
+{{- $sources := include "strongroom-agent.sources" . | fromYamlArray | toJson }}
+{{- if and (contains "\"restore_requests\":true" $sources) (not (contains "\"volume_guard\":true" $sources)) (not (.Values.restoreRequests | default dict).withoutVolumeGuard) }}
+  {{- fail "restore requests need the volume guard, because a team cannot retain the volumes that its restore endangers. Set volumeGuard.enabled=true, or accept that risk with restoreRequests.withoutVolumeGuard=true. See docs/volumes.md" }}
+{{- end }}
