@@ -97,12 +97,13 @@ spec:
         && object.spec.?claimRef.?namespace == oldObject.spec.?claimRef.?namespace && object.spec.?claimRef.?name == oldObject.spec.?claimRef.?name
       message: the strongroom agent may not give a volume to another PVC. Restore the PVC with `strongroom restore`
     - expression: >-
-        (variables.record in ['', variables.oldRecord] || variables.record == 'Delete/' + variables.uid && variables.after == 'Retain'
+        (variables.record == '' || variables.record == variables.oldRecord
+        || variables.record == 'Delete/' + variables.uid && variables.after == 'Retain'
         && (variables.before == 'Delete' || variables.reattaches && variables.oldRecord.startsWith('Delete/')))
-        && (variables.date in ['', variables.oldDate] || variables.before == 'Delete')
+        && (variables.date == '' || variables.date == variables.oldDate || variables.before == 'Delete')
       message: the strongroom agent may put a volume in the bin only while its reclaim policy is Delete. Set that policy as an admin
     - expression: >-
-        variables.after in [variables.before, 'Retain'] || variables.after == 'Delete' && (oldObject.status.phase in ['Released', 'Failed']
+        variables.after == variables.before || variables.after == 'Retain' || variables.after == 'Delete' && (oldObject.status.phase in ['Released', 'Failed']
         ? variables.oldRecord == 'Delete/' + variables.uid && variables.oldDate.startsWith(variables.uid + '/')
         : variables.reattaches && oldObject.status.phase == 'Bound' && variables.oldRecord.startsWith('Delete/') && variables.oldRecord != 'Delete/' + variables.uid)
       message: the strongroom agent may erase only the volumes in the bin. Set the reclaim policy as an admin
