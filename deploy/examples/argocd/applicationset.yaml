@@ -39,6 +39,9 @@ spec:
             # Cluster names in strongroom have no dots, and at most 63 characters.
             cluster: '{{ .nameNormalized | replace "." "-" }}'
             existingSecret: strongroom-token
+            # Read docs/volumes.md before you tear down a cluster.
+            volumeGuard:
+              enabled: true
             image:
               repository: registry.example.com/strongroom
       destination:
