@@ -169,6 +169,12 @@ impl Scenario {
     }
 }
 
+/// Erases the bin and the held volumes, which the next test would otherwise find.
+const REMOVE_VOLUME_GUARD: &str = "
+kubectl get validatingadmissionpolicy strongroom-volume-guard &> /dev/null || exit 0
+strongroom volumes list -o json | jq -r '.volumes[].name' | xargs -r strongroom volumes erase --yes || true
+kubectl delete validatingadmissionpolicybindings,validatingadmissionpolicies -l app.kubernetes.io/name=strongroom-agent";
+
 impl Drop for Scenario {
     fn drop(&mut self) {
         let namespaces = self.namespaces.lock().unwrap().clone();
@@ -186,12 +192,13 @@ impl Drop for Scenario {
             print(script);
         }
         if !namespaces.is_empty() {
-            // Helm also removes the cluster-scoped objects.
+            // Helm also removes the cluster-scoped objects, except for the volume guard's policies.
             let namespaces = namespaces.join(" ");
             print(&format!(
                 "for n in {namespaces}; do helm list -q -n $n | xargs -r helm uninstall -n $n || true; done
                  kubectl delete namespace --ignore-not-found {namespaces}"
             ));
+            print(REMOVE_VOLUME_GUARD);
         }
     }
 }

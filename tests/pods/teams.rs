@@ -51,7 +51,7 @@ fn team_restores_its_namespace_and_reaches_no_other() {
         commands.try_into().expect("the page has four command blocks");
     scenario.defer("kubectl delete crd namespacerestores.strongroom.internal");
     scenario.start_fleet(3, "");
-    scenario.protect_cluster("--set restoreRequests.enabled=true");
+    scenario.protect_cluster("--set restoreRequests.enabled=true,volumeGuard.enabled=true");
     for (namespace, user) in [("shop", "alice"), ("lab", "bob")] {
         scenario.create_namespace(namespace);
         scenario.run(&format!(

@@ -194,7 +194,9 @@ fn documented_commands_remove_all_that_uninstalling_leaves() {
         minio.address
     );
     scenario.start_fleet(1, &bucket);
-    scenario.protect_cluster("--set restoreRequests.enabled=true");
+    scenario.protect_cluster(
+        "--set restoreRequests.enabled=true,restoreRequests.withoutVolumeGuard=true",
+    );
     scenario.run(
         "kubectl annotate namespace strongroom strongroom.internal/restore-owner=team
          kubectl -n strongroom create rolebinding strongroom-restore --clusterrole edit \\

@@ -115,9 +115,10 @@ fn helm_templates_depend_only_on_values() {
     for chart in [COORDINATOR, AGENT] {
         let entries = walkdir::WalkDir::new(chart_path(chart).join("templates"));
         for entry in entries.into_iter().flatten().filter(|entry| entry.file_type().is_file()) {
-            // This kind decides only whether the hooks are rendered.
+            // This kind decides only whether the hooks are rendered, and the version only causes an error.
             let text = read(entry.path())
-                .replace(".Capabilities.APIVersions.Has \"apps/v1/StatefulSet\"", "");
+                .replace(".Capabilities.APIVersions.Has \"apps/v1/StatefulSet\"", "")
+                .replace(".Capabilities.KubeVersion.Version", "");
             let found = forbidden.iter().find(|word| text.contains(**word));
             assert_eq!(found, None, "{}", entry.path().display());
         }
@@ -188,6 +189,12 @@ fn helm_errors_name_the_wrong_value() {
         (json!({"token": token(TokenKind::Agents)}), "--set cluster=NAME"),
         (json!({"existingSecret": "a"}), "token and existingSecret"),
         (json!({"cluster": "Harbour"}), "cluster"),
+        (json!({"restoreRequests": {"enabled": true}}), "volumeGuard.enabled=true"),
+        (
+            json!({"sources": [{"kind": "kubernetes", "restore_requests": true}]}),
+            "restoreRequests.withoutVolumeGuard=true",
+        ),
+        (json!({"volumeGuard": {"enabled": true}, "sources": [{"kind": "vault"}]}), "no source"),
         (json!({"sources": [{"kind": "kubernetes", "includ": []}]}), "includ"),
         (
             json!({"sources": [{"kind": "kubernetes", "controllers": [controller]}]}),
@@ -398,6 +405,34 @@ fn helm_agent_role_has_no_wildcard_get() {
         assert!(objects.iter().all(|object| object["kind"] != "ClusterRole"));
         let role = find(&objects, "Role", "strongroom-agent:strongroom-agent");
         assert_eq!(role["metadata"]["namespace"], "vault");
+    }
+}
+
+#[tests::second_tier]
+fn helm_volume_guard_has_policies_that_outlive_the_release() {
+    let keep = json!({"helm.sh/resource-policy": "keep",
+        "kustomize.toolkit.fluxcd.io/prune": "disabled",
+        "argocd.argoproj.io/sync-options": "Prune=false,Delete=false"});
+    let values = json!({"volumeGuard": {"enabled": true, "excludeStorageClasses": ["local"]}});
+    let own = "strongroom-volume-guard.strongroom-agent.strongroom-agent";
+    for helm in Helm::all("helm_volume_guard_has_policies_that_outlive_the_release") {
+        let objects = helm.render(AGENT, "default", &values);
+        for kind in ["ValidatingAdmissionPolicy", "ValidatingAdmissionPolicyBinding"] {
+            for name in ["strongroom-volume-guard", own] {
+                assert_eq!(find(&objects, kind, name)["metadata"]["annotations"], keep);
+            }
+        }
+        let text = config_file(&objects, AGENT, "pod.json");
+        let config: Value = serde_json::from_str(text).expect("pod.json is JSON");
+        let expected = json!([{"kind": "kubernetes", "volume_guard": true,
+            "volume_guard_exclude_classes": ["local"]}]);
+        assert_eq!(config["settings"]["sources"], expected);
+
+        let mut old = Command::new(&helm.0);
+        old.args(["template", AGENT]).arg(chart_path(AGENT));
+        old.args(["--set", "volumeGuard.enabled=true", "--kube-version", "v1.29.3-eks-1"]);
+        let old = old.args(["--api-versions", "apps/v1/StatefulSet"]).output().expect("helm runs");
+        assert!(String::from_utf8_lossy(&old.stderr).contains("needs Kubernetes 1.30"), "{old:?}");
     }
 }
 

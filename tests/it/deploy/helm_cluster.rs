@@ -106,7 +106,7 @@ async fn helm_template_output_applies_again_with_other_values() {
         networkPolicy.enabled=true";
     for (chart, own) in [
         ("strongroom", "replicas=5,external.type=LoadBalancer"),
-        ("strongroom-agent", "restoreRequests.enabled=true"),
+        ("strongroom-agent", "restoreRequests.enabled=true,volumeGuard.enabled=true"),
     ] {
         for (release, apply) in [("client", "apply"), ("server", "apply --server-side")] {
             for flags in [String::new(), format!("--set {changed},{own}"), String::new()] {

@@ -267,11 +267,13 @@ fn lost_keys_hint(token: &TokenView) -> String {
 pub(crate) fn install_instructions(token: &TokenView, again: bool) -> String {
     // When a cluster enrolls again, its Helm release may or may not exist.
     let verb = if again { "upgrade --install --reuse-values" } else { "install" };
+    // An existing release keeps its choice.
+    let guard = if again { "" } else { " --set volumeGuard.enabled=true" };
     let name = if token.cluster.is_empty() { " --set cluster=NAME" } else { "" };
     format!(
         "In Kubernetes, run:\n\n  \
          helm {verb} strongroom-agent deploy/helm/strongroom-agent -n strongroom-agent \
-         --create-namespace --set token={}{name}\n\n\
+         --create-namespace{guard} --set token={}{name}\n\n\
          On a host, run this instead. Add --metrics-listen IP:9464 to serve Prometheus metrics.\n\n  \
          {}\n\n",
         token.token,

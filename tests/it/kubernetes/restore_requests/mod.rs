@@ -30,7 +30,8 @@ set_value() {
 }
 install_chart() {
     helm upgrade --install agent $DEPLOY/helm/strongroom-agent --take-ownership --force-conflicts \
-        -f $DEPLOY/helm/strongroom-agent/ci/default-values.yaml --set restoreRequests.enabled=true "$@"
+        -f $DEPLOY/helm/strongroom-agent/ci/default-values.yaml \
+        --set restoreRequests.enabled=true,restoreRequests.withoutVolumeGuard=true "$@"
     kubectl wait crd --all --for condition=Established >&2
 }
 value() { kubectl -n $1 get configmap $2 -o jsonpath={.data.value}; }
