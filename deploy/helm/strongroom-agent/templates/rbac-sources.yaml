@@ -15,8 +15,8 @@ Each template lists the rules for one source, by namespace. The key "*" has the 
   {{- end }}
   {{- if .volume_guard }}
   # A policy in volume-guard.yaml limits these patches.
-  - {apiGroups: [""], resources: [persistentvolumes], verbs: [get, list, patch]}
-  - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [list]}
+  - {apiGroups: [""], resources: [persistentvolumes], verbs: [get, list, patch, watch]}
+  - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [list, watch]}
   {{- end }}
   {{- if .controllers }}
   - {apiGroups: [apps], resources: [deployments, statefulsets], verbs: [get, list, watch]}

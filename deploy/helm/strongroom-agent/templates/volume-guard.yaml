@@ -98,8 +98,8 @@ spec:
       message: the strongroom agent may not give a volume to another PVC. Restore the PVC with `strongroom restore`
     - expression: >-
         (variables.record == '' || variables.record == variables.oldRecord
-        || variables.record == 'Delete/' + variables.uid && variables.after == 'Retain'
-        && (variables.before == 'Delete' || variables.reattaches && variables.oldRecord.startsWith('Delete/')))
+        || variables.before != 'Retain' && variables.after == 'Retain' && variables.record == variables.before + '/' + variables.uid
+        || variables.reattaches && variables.oldRecord.startsWith('Delete/') && variables.record == 'Delete/' + variables.uid)
         && (variables.date == '' || variables.date == variables.oldDate || variables.before == 'Delete')
       message: the strongroom agent may put a volume in the bin only while its reclaim policy is Delete. Set that policy as an admin
     - expression: >-
