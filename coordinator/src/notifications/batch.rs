@@ -190,6 +190,7 @@ fn is_wanted(receiver: &ReceiverConfig, state: &State, event: &NotificationEvent
         _ => SYMPTOMS.contains(&key.kind.as_str()),
     };
     !is_redundant
+        && state.is_listed(key)
         && receiver.selector.matches(|key| event.labels.get(key))
         && (reaches(event, receiver.min_severity) || executed_deletion(state, event).is_some())
 }

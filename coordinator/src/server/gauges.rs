@@ -181,7 +181,8 @@ impl GaugeTracker {
             let id = cluster.id;
             let findings = |severity| {
                 let all = state.findings_of(FindingScope::Cluster(id));
-                all.filter(|it| alert_severity(state, *it) == severity).count() as u64
+                let listed = all.filter(|it| state.is_listed(it.0));
+                listed.filter(|it| alert_severity(state, *it) == severity).count() as u64
             };
             let party =
                 state.principal(&PrincipalId::Agent(id)).filter(|party| !party.is_revoked());

@@ -27,11 +27,11 @@ use proto_types::{
 use crate::model::{
     AccessState, AgentSchedules, AuditLog, Authority, BackupCoverage, BackupRow,
     BundleLocationState, BundleRow, CaRotationState, ChangeDelay, Cluster, ClusterLimit,
-    DrillHistory, EnrollToken, Erasure, Finding, FindingKey, Fleet, ForcedRecoveryRow, Hold,
-    HoldKey, JoinToken, KeyManagementState, ManualSnapshot, NodeRow, NotificationQueue, ObjectRow,
-    PendingChangeRow, PendingEnrollment, PersonalKeys, PrincipalId, PrincipalRow, ReadLease,
-    RetentionState, Session, SnapshotRestoreRow, SnapshotRow, SsoState, TaskTable, TimeFreeze,
-    UploadLease, VoterChangeRow,
+    DrillHistory, EnrollToken, Erasure, Finding, FindingKey, FindingScope, Fleet,
+    ForcedRecoveryRow, Hold, HoldKey, JoinToken, KeyManagementState, ManualSnapshot, NodeRow,
+    NotificationQueue, ObjectRow, PendingChangeRow, PendingEnrollment, PersonalKeys, PrincipalId,
+    PrincipalRow, ReadLease, RetentionState, Session, SnapshotRestoreRow, SnapshotRow, SsoState,
+    TaskTable, TimeFreeze, UploadLease, VoterChangeRow,
 };
 
 /// The state of the whole fleet. Clones share structure and are cheap.
@@ -186,10 +186,17 @@ impl State {
         self.sessions.get(id)
     }
 
-    /// Returns all open findings, ordered by scope, kind and subject. Omits the checklist's acceptances.
+    /// Returns all open findings, ordered by scope, kind and subject, if they are [listed](Self::is_listed).
     pub fn findings(&self) -> impl Iterator<Item = (&FindingKey, &Finding)> {
-        let listed = self.findings.iter().filter(|(key, _)| !key.is_acceptance());
+        let listed = self.findings.iter().filter(move |(key, _)| self.is_listed(key));
         listed.map(|(key, finding)| (key, finding.as_ref()))
+    }
+
+    /// Returns whether users see a finding. The checklist's acceptances are hidden, with what they accept.
+    pub fn is_listed(&self, key: &FindingKey) -> bool {
+        let mut fleet = self.findings_of(FindingScope::Fleet);
+        let accepts = |it: &FindingKey| it.is_acceptance() && it.subject == "volume-guard";
+        !key.is_acceptance() && (key.kind != "volumes-unguarded" || !fleet.any(|it| accepts(it.0)))
     }
 
     /// Returns the queue of notification events.

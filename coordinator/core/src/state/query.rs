@@ -169,13 +169,14 @@ impl State {
     /// Returns the status of one cluster.
     pub fn cluster_status(&self, id: &ClusterId) -> Option<ClusterStatus<'_>> {
         let cluster = self.cluster(id)?;
+        let findings = self.findings_of(FindingScope::Cluster(*id));
         Some(ClusterStatus {
             cluster,
             newest: self.newest_backup(id),
             newest_complete: self.newest_complete_backup(id),
             backups: self.backups(id).count() as u64,
             uploads: self.uploads.values().filter(|lease| lease.cluster == *id).count() as u64,
-            findings: self.findings_of(FindingScope::Cluster(*id)).count() as u64,
+            findings: findings.filter(|it| self.is_listed(it.0)).count() as u64,
         })
     }
 

@@ -227,7 +227,7 @@ impl WatchSnapshot {
     ) -> impl Iterator<Item = (Option<ClusterId>, StateUpdateKind)> + 'a {
         self.findings.diff(&now.findings).filter_map(|item| {
             let cluster = match key_of(&item).scope {
-                _ if key_of(&item).is_acceptance() => return None,
+                _ if !now.is_listed(key_of(&item)) => return None,
                 FindingScope::Cluster(cluster) => Some(cluster),
                 FindingScope::Fleet | FindingScope::Node(_) => None,
             };
