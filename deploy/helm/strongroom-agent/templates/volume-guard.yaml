@@ -81,8 +81,8 @@ spec:
     - {name: record, expression: "object.metadata.?annotations[?'strongroom.internal/reclaim-policy'].orValue('')"}
     - {name: oldDate, expression: "oldObject.metadata.?annotations[?'strongroom.internal/erase-after'].orValue('')"}
     - {name: date, expression: "object.metadata.?annotations[?'strongroom.internal/erase-after'].orValue('')"}
-    # An automatic restore can return a retained volume to a PVC with the same name.
-    - {name: reattaches, expression: "{{ if $restores }}variables.before == 'Retain'{{ else }}false{{ end }}"}
+    # An automatic restore can return a volume to a PVC with the same name, or reserve a free one. Neither releases a volume.
+    - {name: reattaches, expression: "{{ $restores }}"}
   validations:
     - expression: >-
         [[dyn(object), dyn(oldObject)], [dyn(oldObject), dyn(object)]].all(pair,
@@ -94,12 +94,14 @@ spec:
     - expression: >-
         object.spec.?claimRef == oldObject.spec.?claimRef
         || variables.reattaches && !object.spec.?claimRef.?uid.hasValue()
-        && object.spec.?claimRef.?namespace == oldObject.spec.?claimRef.?namespace && object.spec.?claimRef.?name == oldObject.spec.?claimRef.?name
+        && (!oldObject.spec.?claimRef.hasValue()
+        || object.spec.?claimRef.?namespace == oldObject.spec.?claimRef.?namespace && object.spec.?claimRef.?name == oldObject.spec.?claimRef.?name)
       message: the strongroom agent may not give a volume to another PVC. Restore the PVC with `strongroom restore`
     - expression: >-
         (variables.record == '' || variables.record == variables.oldRecord
         || variables.before != 'Retain' && variables.after == 'Retain' && variables.record == variables.before + '/' + variables.uid
-        || variables.reattaches && variables.oldRecord.startsWith('Delete/') && variables.record == 'Delete/' + variables.uid)
+        || variables.reattaches && variables.before == 'Retain'
+        && ['Delete/', 'Recycle/'].exists(policy, variables.oldRecord.startsWith(policy) && variables.record == policy + variables.uid))
         && (variables.date == '' || variables.date == variables.oldDate || variables.before == 'Delete')
       message: the strongroom agent may put a volume in the bin only while its reclaim policy is Delete. Set that policy as an admin
     - expression: >-
