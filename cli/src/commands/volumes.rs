@@ -5,11 +5,10 @@ use std::path::PathBuf;
 
 use backup::text::escape::plain;
 use clap::{Args, Subcommand};
-use client::fleet::volumes::{VolumeAction, VolumeState, VolumeView, plan_volumes};
+use client::fleet::volumes::{VolumeAction, VolumePlan, VolumeState, plan_volumes};
 use client::{Error, Result, datetime};
 use jiff::SignedDuration;
 use proto_types::Code;
-use serde::Serialize;
 use source_kubernetes::KubeConnection;
 
 use crate::context::Context;
@@ -28,6 +27,19 @@ pub struct VolumesArgs {
     /// Kubeconfig context [default: the current context]
     #[arg(long, global = true, value_name = "NAME")]
     context: Option<String>,
+    /// Print the result and change nothing
+    #[arg(long, global = true)]
+    dry_run: bool,
+}
+
+#[derive(Debug, Args)]
+struct VolumeSelection {
+    /// Names of the PersistentVolumes
+    #[arg(value_name = "PV", required_unless_present = "all")]
+    volumes: Vec<String>,
+    /// Select every volume that `volumes list` shows
+    #[arg(long, conflicts_with = "volumes")]
+    all: bool,
 }
 
 #[derive(Debug, Subcommand)]
@@ -42,12 +54,8 @@ enum VolumesCommand {
   # Free a disk before its erasure date
   strongroom volumes erase pvc-5f3a9c1e")]
     Erase {
-        /// Names of the PersistentVolumes
-        #[arg(value_name = "PV", required = true)]
-        volumes: Vec<String>,
-        /// Print the result and change nothing
-        #[arg(long)]
-        dry_run: bool,
+        #[command(flatten)]
+        which: VolumeSelection,
         /// Do not ask for confirmation
         #[arg(long, short)]
         yes: bool,
@@ -59,100 +67,71 @@ enum VolumesCommand {
   # Take it out of the bin, so that it is never erased
   strongroom volumes keep pvc-5f3a9c1e --forever")]
     Keep {
-        /// Names of the PersistentVolumes
-        #[arg(value_name = "PV", required = true)]
-        volumes: Vec<String>,
+        #[command(flatten)]
+        which: VolumeSelection,
         /// Keep them for this long from now. A later erasure date stays as it is
         #[arg(long = "for", value_name = "DURATION", required_unless_present = "forever", value_parser = datetime::parse_duration_ms)]
         duration: Option<u64>,
         /// Remove their erasure dates, and leave them retained
         #[arg(long, conflicts_with = "duration")]
         forever: bool,
-        /// Print the result and change nothing
-        #[arg(long)]
-        dry_run: bool,
     },
     /// Put back the reclaim policy of the bound volumes that a restore set to Retain
     #[command(after_help = "Examples:
   # Once the restored workloads have settled, let their volumes be deleted with their PVCs again
   strongroom volumes put-back")]
-    PutBack {
-        /// Print the result and change nothing
-        #[arg(long)]
-        dry_run: bool,
-    },
-}
-
-#[derive(Serialize)]
-struct VolumesView {
-    /// The cluster's name in the kubeconfig.
-    cluster: String,
-    server: String,
-    dry_run: bool,
-    volumes: Vec<VolumeView>,
+    PutBack,
 }
 
 pub(crate) async fn run(arguments: VolumesArgs, context: &Context) -> Result<()> {
-    let (action, dry_run, yes) = match arguments.command.unwrap_or(VolumesCommand::List) {
-        VolumesCommand::List => (VolumeAction::List, false, false),
-        VolumesCommand::Erase { volumes, dry_run, yes } => {
-            (VolumeAction::Erase(volumes), dry_run, yes)
+    let (action, which, yes) = match arguments.command.unwrap_or(VolumesCommand::List) {
+        VolumesCommand::List => (VolumeAction::List, None, false),
+        VolumesCommand::Erase { which, yes } => (VolumeAction::Erase, Some(which), yes),
+        VolumesCommand::Keep { which, duration, forever } => {
+            let millis = duration.filter(|_| !forever).map(u64::cast_signed);
+            (VolumeAction::Keep(millis.map(SignedDuration::from_millis)), Some(which), false)
         }
-        VolumesCommand::Keep { volumes, duration, forever, dry_run } => {
-            let duration = duration
-                .filter(|_| !forever)
-                .map(|it| SignedDuration::from_millis(it.cast_signed()));
-            (VolumeAction::Keep(volumes, duration), dry_run, false)
-        }
-        VolumesCommand::PutBack { dry_run } => (VolumeAction::PutBack, dry_run, false),
+        VolumesCommand::PutBack => (VolumeAction::PutBack, None, false),
     };
+    let names = which.as_ref().filter(|it| !it.all).map(|it| it.volumes.as_slice());
     let connection =
         KubeConnection { kubeconfig: arguments.kubeconfig, context: arguments.context };
-    let mut plan = plan_volumes(&connection, action.clone(), context.now.timestamp()).await?;
-    let ((cluster, server), screen) = (plan.cluster(), &context.screen);
-    let mut view = VolumesView { cluster, server, dry_run, volumes: plan.views(dry_run) };
-    let erases = matches!(action, VolumeAction::Erase(_)) && !dry_run;
-    if erases {
-        let volumes = count(view.volumes.len() as u64, "volume");
-        let question =
-            format!("{}Erase {volumes}? The data cannot be recovered.", table(&view, context));
+    let mut plan = plan_volumes(&connection, action, names, context.now.timestamp()).await?;
+    plan.dry_run = arguments.dry_run;
+    let (screen, erases) = (&context.screen, action == VolumeAction::Erase && !plan.dry_run);
+    if erases && !plan.volumes.is_empty() {
+        let (table, volumes) = (table(&plan, context), count(plan.volumes.len() as u64, "volume"));
+        let question = format!("{table}Erase {volumes}? The data cannot be recovered.");
         prompt::require_consent(screen, yes, "volumes erase", &question)?;
     }
-    let applied = if dry_run { Ok(()) } else { plan.apply().await };
-    view.volumes = plan.views(dry_run);
-    let has_retained = view.volumes.iter().any(|it| it.reclaim_policy == "Retain");
-    if action == VolumeAction::PutBack && has_retained && applied.is_ok() {
-        screen.warn("some volumes keep Retain, because they are not bound, or they or their PVCs are terminating");
-    }
-    let shown = screen.show(&view, |view| table(view, context));
+    let applied = if action == VolumeAction::List { Ok(()) } else { plan.apply().await };
+    let shown = screen.show(&plan, |plan| table(plan, context));
     applied?;
-    if erases && view.volumes.iter().any(|it| it.state != VolumeState::Gone) {
+    if erases && plan.volumes.iter().any(|it| it.state != VolumeState::Gone) {
         let remedy = "it keeps trying; run `kubectl describe pv` to see the provisioner's errors";
         return Err(Error::new(Code::Unavailable, "Kubernetes has not erased every volume yet")
             .with_remedy(remedy));
     }
-    if view.volumes.iter().any(|it| it.state == VolumeState::Held && it.erase_after.is_none()) {
+    let has_retained = plan.volumes.iter().any(|it| it.reclaim_policy == "Retain");
+    if action == VolumeAction::PutBack && has_retained {
+        screen.warn("some volumes keep Retain, because they are not bound, or they or their PVCs are terminating");
+    }
+    if plan.volumes.iter().any(|it| it.state == VolumeState::Held && it.erase_after.is_none()) {
         screen.note("a held volume has no erasure date until an agent with the volume guard runs");
     }
     shown
 }
 
-fn table(view: &VolumesView, context: &Context) -> String {
+fn table(plan: &VolumePlan, context: &Context) -> String {
     let mut rows =
         TextTable::new(&["VOLUME", "PVC", "SIZE", "RECLAIM POLICY", "STATE", "ERASE AFTER"]);
-    for it in &view.volumes {
+    for it in &plan.volumes {
+        let state = format!("{:?}", it.state);
         let date = local(it.erase_after.as_deref().unwrap_or("-"), context.now.time_zone());
-        rows.push([
-            &it.name,
-            &it.pvc,
-            &it.capacity,
-            &it.reclaim_policy,
-            &format!("{:?}", it.state),
-            &date,
-        ]);
+        rows.push([&it.name, &it.pvc, &it.capacity, &it.reclaim_policy, &state, &date]);
     }
     let rows =
         if rows.is_empty() { "no volumes to show\n".to_owned() } else { rows.render_unbroken() };
-    let preview = if view.dry_run { "dry run: nothing was changed\n" } else { "" };
-    format!("cluster {} at {}\n{rows}{preview}", plain(&view.cluster), plain(&view.server))
+    let preview = if plan.dry_run { "dry run: nothing was changed\n" } else { "" };
+    format!("cluster {} at {}\n{rows}{preview}", plain(&plan.cluster), plain(&plan.server))
 }

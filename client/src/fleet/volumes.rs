@@ -7,20 +7,18 @@ use source_kubernetes::{KubeApi, KubeConnection};
 
 use crate::{Error, Result};
 
-/// Reads a cluster's volumes, and plans an action. [`VolumePlan::apply`] performs it.
+/// Plans an action on the named volumes, or else on all. [`VolumePlan::apply`] performs it.
 #[proto::boxed]
 pub async fn plan_volumes(
     connection: &KubeConnection,
     action: VolumeAction,
+    names: Option<&[String]>,
     now: Timestamp,
 ) -> Result<VolumePlan> {
-    let api = KubeApi::connect(connection).await?;
-    let plan = VolumePlan::read(api, action.clone(), now).await?;
-    let found = plan.views(false);
-    if let VolumeAction::Erase(names) | VolumeAction::Keep(names, _) = &action
-        && let Some(name) = names.iter().find(|name| found.iter().all(|it| it.name != **name))
-    {
-        let message = format!("cluster {} has no volume {name:?}", plan.cluster().0);
+    let plan = VolumePlan::read(KubeApi::connect(connection).await?, action, names, now).await?;
+    let is_missing = |name: &&String| plan.volumes.iter().all(|it| it.name != **name);
+    if let Some(name) = names.unwrap_or_default().iter().find(is_missing) {
+        let message = format!("cluster {} has no volume {name:?}", plan.cluster);
         return Err(Error::new(Code::NothingMatches, message)
             .with_remedy("pass the name of a PV, as `strongroom volumes list` shows it"));
     }

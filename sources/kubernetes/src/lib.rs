@@ -19,7 +19,7 @@ mod restore_requests;
 mod source_kind;
 pub mod vendor;
 pub mod volume_bin;
-pub mod volume_guard;
+mod volume_guard;
 
 pub use ::backup::source::{KubeConnection, SecretLocation};
 pub use api::kinds::{ServedKind, ServedKinds};

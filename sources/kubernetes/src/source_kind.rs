@@ -101,7 +101,7 @@ impl SourceSettings for KubernetesConfig {
     fn guards(&self, watch: &GuardContext<'_>) -> Vec<Box<dyn SourceGuard>> {
         crate::restore_requests::start(self, watch);
         let mut guards = auto_restore::monitor::guards(self, watch);
-        guards.extend(crate::volume_guard::task::start(self, watch));
+        guards.extend(crate::volume_guard::findings::start(self, watch));
         guards
     }
 }

@@ -1,6 +1,7 @@
 //! Lists and changes the volumes that the volume guard or a restore has kept.
 
-use std::time::Duration;
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
 use backup::source::SourceConfig;
 use jiff::{SignedDuration, Timestamp};
@@ -8,36 +9,35 @@ use proto_types::count;
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::api::list::{ListSelector, Lister};
-use crate::api::{ApiFailure, KubeApi, RequestDescription};
+use crate::api::{ApiFailure, KubeApi};
+use crate::config::KubernetesConfig;
 use crate::objects::json_fields::text;
 use crate::restore::rules::reclaim;
-pub use crate::volume_guard::bin::VolumeState;
-use crate::volume_guard::bin::{self, Claims};
-use crate::volume_guard::{marks, requests};
-use crate::{KindName, KubernetesConfig, ServedKind};
+use crate::volume_guard::marks;
+use crate::volume_guard::requests::{self, CLAIM, VOLUME};
+use crate::volume_guard::state::VolumeFacts;
+pub use crate::volume_guard::state::VolumeState;
 
 /// How long an erasure waits for Kubernetes.
 const ERASE_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long the report of a loss waits for the erasure date.
 const NOTICE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The agent and Kubernetes may each change a volume between a read and a patch.
+const CONFLICTS_MAX: u32 = 5;
 
 /// What to do with a cluster's volumes.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum VolumeAction {
-    /// Lists the bin and the held volumes.
     List,
-    /// Erases the named volumes now.
-    Erase(Vec<String>),
-    /// Keeps the named volumes for at least this long, or for good.
-    Keep(Vec<String>, Option<SignedDuration>),
+    Erase,
+    /// Keeps them for at least this long, or for good.
+    Keep(Option<SignedDuration>),
     /// Returns the reclaim policies that restores replaced to the bound volumes.
     PutBack,
 }
 
 /// One volume, as it was last read.
 #[derive(Debug, Clone, Serialize)]
-#[non_exhaustive]
 pub struct VolumeView {
     pub name: String,
     /// Its PVC or former PVC, as `NAMESPACE/NAME`.
@@ -48,176 +48,156 @@ pub struct VolumeView {
     pub state: VolumeState,
     /// When the agent may erase it, in RFC 3339 format.
     pub erase_after: Option<String>,
+    #[serde(skip)]
+    claim_uid: String,
 }
 
-/// The volumes that an action concerns, and their patches.
+/// An action, and the volumes that it concerns.
+#[derive(Serialize)]
 pub struct VolumePlan {
+    /// The cluster's name in the kubeconfig.
+    pub cluster: String,
+    pub server: String,
+    pub dry_run: bool,
+    pub volumes: Vec<VolumeView>,
+    #[serde(skip)]
     api: KubeApi,
+    #[serde(skip)]
     action: VolumeAction,
+    #[serde(skip)]
     now: Timestamp,
-    claims: Claims,
-    volumes: Vec<PlannedVolume>,
 }
 
-struct PlannedVolume {
-    volume: Value,
-    patch: Option<Value>,
-    is_gone: bool,
-}
-
-async fn list(api: &KubeApi, kind: &str) -> Result<Vec<Value>, ApiFailure> {
-    let kind = ServedKind {
-        name: KindName::new("", kind),
-        version: "v1".to_owned(),
-        plural: format!("{}s", kind.to_lowercase()),
-        namespaced: false,
-        has_status: true,
-        is_mixed: false,
-        verbs: Vec::new(),
-    };
-    Lister::new(api, &kind, ListSelector::default()).collect().await
-}
-
-async fn list_all(api: &KubeApi) -> Result<(Vec<Value>, Claims), ApiFailure> {
-    let volumes = list(api, "PersistentVolume").await?;
-    let claims = list(api, "PersistentVolumeClaim").await?.into_iter();
-    Ok((volumes, claims.map(|it| (text(&it["metadata"]["uid"]).to_owned(), it)).collect()))
-}
-
-/// Reads an object of the core API again. Returns null if it is gone or has been replaced.
-async fn reread(api: &KubeApi, resource: String, object: &Value) -> Result<Value, ApiFailure> {
-    let (url, metadata) = (format!("/api/v1/{resource}"), &object["metadata"]);
-    let operation = RequestDescription { verb: "get", resource };
-    match api.get(&operation, &url, text(&metadata["name"])).await {
-        Ok(live) if live["metadata"]["uid"] == metadata["uid"] => Ok(live),
-        Ok(_) | Err(ApiFailure::NotFound) => Ok(Value::Null),
-        Err(failure) => Err(failure),
-    }
+/// Returns the PVs, and the PVCs by UID. In the other order, a new PVC would seem to be deleted.
+async fn list_all(api: &KubeApi) -> Result<(Vec<Value>, BTreeMap<String, Value>), ApiFailure> {
+    let (volumes, claims) = (requests::list(api, VOLUME).await?, requests::list(api, CLAIM).await?);
+    let claims = claims.into_iter().map(|it| (text(&it["metadata"]["uid"]).to_owned(), it));
+    Ok((volumes, claims.collect()))
 }
 
 impl VolumePlan {
-    /// Reads the cluster and changes nothing. Fails if a named volume is refused.
+    /// Reads the named volumes, or else all that the action concerns. Fails if one is refused.
     #[proto::boxed]
     pub async fn read(
         api: KubeApi,
         action: VolumeAction,
+        names: Option<&[String]>,
         now: Timestamp,
     ) -> Result<Self, ApiFailure> {
-        let ((all, claims), mut volumes) = (list_all(&api).await?, Vec::new());
-        for volume in all {
-            let name = text(&volume["metadata"]["name"]).to_owned();
-            let state = bin::state(&volume, &claims);
-            let patch = match &action {
-                VolumeAction::List if matches!(state, VolumeState::Bin | VolumeState::Held) => None,
-                VolumeAction::Erase(names) if names.contains(&name) => {
-                    Some(bin::erase(&volume, &claims))
-                }
-                VolumeAction::Keep(names, duration) if names.contains(&name) => {
-                    Some(bin::keep(&volume, &claims, now, *duration))
-                }
-                VolumeAction::PutBack
-                    if state != VolumeState::Bin && reclaim::has_record(&volume) =>
-                {
-                    let claim = claims.get(bin::claim_uid(&volume));
-                    claim.and_then(|claim| reclaim::put_back(&volume, claim)).map(Ok)
-                }
-                _ => continue,
+        let (all, claims) = list_all(&api).await?;
+        let (cluster, server) = (api.name().to_owned(), api.server().to_string());
+        let mut plan = Self { cluster, server, dry_run: false, volumes: vec![], api, action, now };
+        for volume in &all {
+            let facts = VolumeFacts::read(volume);
+            let claim = claims.get(&facts.claim_uid);
+            let is_selected = match names {
+                Some(names) => names.contains(&facts.name),
+                None if action == VolumeAction::PutBack => facts.is_left_retained(),
+                None => facts.is_guarded() && claim.is_none(),
             };
-            let patch = patch.transpose().map_err(|cause| {
-                ApiFailure::Conflict(format!("volume {name}: {cause}; nothing was changed"))
-            })?;
-            volumes.push(PlannedVolume { volume, patch, is_gone: false });
+            if is_selected {
+                // A new PVC may be waiting for the volume.
+                let mut waiting = claims.values().filter(|_| action == VolumeAction::Erase);
+                let waiting = waiting.find(|it| it["spec"]["volumeName"] == facts.name);
+                plan.patch(volume, claim.or(waiting))?;
+                plan.volumes.push(plan.view(volume, claim.is_some()));
+            }
         }
-        Ok(Self { api, action, now, claims, volumes })
+        Ok(plan)
     }
 
-    /// Returns the cluster's name in the kubeconfig, and its API server's address.
-    pub fn cluster(&self) -> (String, String) {
-        (self.api.name().to_owned(), self.api.server().to_string())
-    }
-
-    /// Returns the volumes as they are, or with `is_preview` as their patches would leave them.
-    pub fn views(&self, is_preview: bool) -> Vec<VolumeView> {
-        let view = |PlannedVolume { volume, patch, is_gone }: &PlannedVolume| {
-            let mut volume = volume.clone();
-            if let Some(patch) = patch.as_ref().filter(|_| is_preview) {
-                json_patch::merge(&mut volume, patch);
-            }
-            let (spec, claim) = (&volume["spec"], &volume["spec"]["claimRef"]);
-            let is_due = marks::erasure(&volume) == Some(marks::IMMEDIATE);
-            let date =
-                marks::erasure_date(&volume).map(|it| if is_due { it.min(self.now) } else { it });
-            VolumeView {
-                name: text(&volume["metadata"]["name"]).to_owned(),
-                pvc: format!("{}/{}", text(&claim["namespace"]), text(&claim["name"])),
-                capacity: text(&spec["capacity"]["storage"]).to_owned(),
-                reclaim_policy: text(&spec[reclaim::POLICY]).to_owned(),
-                state: if *is_gone { VolumeState::Gone } else { bin::state(&volume, &self.claims) },
-                erase_after: date.map(|it| format!("{it:.3}")),
-            }
+    fn patch(&self, volume: &Value, claim: Option<&Value>) -> Result<Option<Value>, ApiFailure> {
+        let (facts, has_claim) = (VolumeFacts::read(volume), claim.is_some());
+        let patch = match self.action {
+            VolumeAction::List => Ok(None),
+            VolumeAction::Erase => facts.erase(has_claim),
+            VolumeAction::Keep(duration) => facts.keep(has_claim, self.now, duration).map(Some),
+            VolumeAction::PutBack => Ok(claim.and_then(|it| reclaim::put_back(volume, it))),
         };
-        self.volumes.iter().map(view).collect()
+        patch.map_err(|cause| ApiFailure::Conflict(format!("volume {}: {cause}", facts.name)))
     }
 
-    /// Sends the patches, and stops at a volume that has changed since it was read. An erasure then
-    /// waits for the PVs to go, and leaves those that take too long as [`VolumeState::Erasing`].
+    fn view(&self, volume: &Value, has_claim: bool) -> VolumeView {
+        let (facts, spec) = (VolumeFacts::read(volume), &volume["spec"]);
+        let latest = if facts.label == marks::IMMEDIATE { self.now } else { Timestamp::MAX };
+        VolumeView {
+            pvc: format!("{}/{}", facts.namespace, text(&spec["claimRef"]["name"])),
+            capacity: text(&spec["capacity"]["storage"]).to_owned(),
+            state: facts.state(has_claim),
+            erase_after: facts.date.map(|it| format!("{:.3}", it.min(latest))),
+            name: facts.name,
+            reclaim_policy: facts.policy,
+            claim_uid: facts.claim_uid,
+        }
+    }
+
+    /// Patches the volumes, and stops at one that is now refused. An erasure then waits for the PVs
+    /// to go, and leaves those that take too long as [`VolumeState::Erasing`].
     #[proto::boxed]
     pub async fn apply(&mut self) -> Result<(), ApiFailure> {
-        for PlannedVolume { volume, patch, .. } in &mut self.volumes {
-            // Only `PutBack` patches volumes that have PVCs, whose deletion does not change the PV.
-            if let Some(claim) = self.claims.get(bin::claim_uid(volume)) {
-                let namespace = text(&claim["metadata"]["namespace"]);
-                let resource = format!("namespaces/{namespace}/persistentvolumeclaims");
-                let live = reread(&self.api, resource, claim).await?;
-                *patch = reclaim::put_back(volume, &live);
+        let (begun, erases) = (Instant::now(), self.action == VolumeAction::Erase);
+        let mut open = Vec::from_iter(0..self.volumes.len());
+        loop {
+            for index in std::mem::take(&mut open) {
+                let changed = self.change(&self.volumes[index]).await;
+                if erases && matches!(changed, Err(ApiFailure::NotFound)) {
+                    self.volumes[index].state = VolumeState::Gone;
+                    continue;
+                }
+                self.volumes[index] = changed?;
+                open.push(index);
             }
-            if let Some(patch) = patch.take() {
-                *volume = requests::patch(&self.api, volume, patch).await?;
+            if open.is_empty() || !erases || self.dry_run || begun.elapsed() > ERASE_TIMEOUT {
+                return Ok(());
             }
+            tokio::time::sleep(Duration::from_millis(500)).await;
         }
-        if matches!(self.action, VolumeAction::Erase(_)) {
-            tokio::time::timeout(ERASE_TIMEOUT, self.wait_until_gone()).await.unwrap_or(Ok(()))?;
-        }
-        Ok(())
     }
 
-    async fn wait_until_gone(&mut self) -> Result<(), ApiFailure> {
-        while self.volumes.iter().any(|it| !it.is_gone) {
-            tokio::time::sleep(Duration::from_millis(500)).await;
-            for it in self.volumes.iter_mut().filter(|it| !it.is_gone) {
-                let live = reread(&self.api, "persistentvolumes".to_owned(), &it.volume).await?;
-                it.is_gone = live.is_null();
+    /// Decides again from fresh reads, because deleting a PVC does not change its PV.
+    async fn change(&self, planned: &VolumeView) -> Result<VolumeView, ApiFailure> {
+        let mut conflicts = 0;
+        loop {
+            let (volume, claim) = requests::read(&self.api, &planned.name).await?;
+            if marks::claim_uid(&volume) != planned.claim_uid {
+                let message = format!("volume {}: it now has another PVC", planned.name);
+                return Err(ApiFailure::Conflict(message));
+            }
+            let patched = match self.patch(&volume, claim.as_ref())? {
+                Some(patch) => requests::patch(&self.api, &volume, patch, self.dry_run).await,
+                None => Ok(volume),
+            };
+            match patched {
+                Err(ApiFailure::Conflict(_)) if conflicts < CONFLICTS_MAX => conflicts += 1,
+                patched => return Ok(self.view(&patched?, claim.is_some())),
             }
         }
-        Ok(())
     }
 }
 
 /// Returns a sentence without names about the deleted volumes that the guard keeps for these
 /// namespaces. Returns `None` if there are none, or if that cannot be confirmed.
 #[proto::boxed]
-pub async fn erasure_notice(
-    source: &SourceConfig,
-    namespaces: &[String],
-    now: Timestamp,
-) -> Option<String> {
+pub async fn erasure_notice(source: &SourceConfig, namespaces: &[String]) -> Option<String> {
     let connection = &source.settings::<KubernetesConfig>()?.connection;
     let notice = async {
         let api = KubeApi::connect_agent(connection).await.ok()?;
-        let (mut volumes, claims) = list_all(&api).await.ok()?;
-        volumes.retain(|it| {
-            namespaces.iter().any(|name| it["spec"]["claimRef"]["namespace"] == *name)
-        });
-        let (kept, date) = bin::kept_until(&volumes, &claims, now)?;
-        let guarded = volumes.iter().find(|it| bin::is_guarded(it));
-        if let Some(volume) = guarded
-            && !requests::is_in_force(&api, volume).await.ok()?
-        {
-            return None;
+        let now = api.server_time().await.ok()?;
+        let (volumes, claims) = list_all(&api).await.ok()?;
+        let mut kept = Vec::from_iter(volumes.iter().map(VolumeFacts::read));
+        kept.retain(|it| namespaces.contains(&it.namespace) && it.kept_until(now).is_some());
+        // The date also holds for the PVCs that the deletion has not reached yet.
+        let date = kept.iter().filter_map(|it| it.kept_until(now)).min()?;
+        let is_terminating = |claim: &Value| !claim["metadata"]["deletionTimestamp"].is_null();
+        kept.retain(|it| claims.get(&it.claim_uid).is_none_or(is_terminating));
+        let held = kept.iter().find(|it| it.state(false) == VolumeState::Held);
+        if let Some(volume) = held {
+            requests::is_in_force(&api, &volume.name).await.ok()?.then_some(())?;
         }
-        let (kept, date) =
-            (count(kept as u64, "deleted volume"), date.strftime("%Y-%m-%d %H:%M UTC"));
-        Some(format!("the volume guard keeps the data of {kept} until at least {date}"))
+        let volumes = count(kept.len() as u64, "deleted volume");
+        let date = date.strftime("%Y-%m-%d %H:%M UTC");
+        (!kept.is_empty())
+            .then(|| format!("the volume guard keeps the data of {volumes} until at least {date}"))
     };
     tokio::time::timeout(NOTICE_TIMEOUT, notice).await.ok()?
 }

@@ -208,9 +208,7 @@ impl LossCheck<'_> {
             }
         }
         namespaces.first()?;
-        let now = self.env.clock.now().as_millis().cast_signed();
-        let now = jiff::Timestamp::from_millisecond(now).ok()?;
-        source_kubernetes::volume_bin::erasure_notice(source, &namespaces, now).await
+        source_kubernetes::volume_bin::erasure_notice(source, &namespaces).await
     }
 
     fn outdated_findings(&self) -> [Vec<v1::Finding>; 2] {

@@ -414,18 +414,6 @@ impl KubeApi {
             || failure.is_failed() && self.check_reachable().await.is_err()
     }
 
-    /// Returns whether the caller may change PersistentVolumes. The server checks that before it looks for one.
-    pub(crate) async fn may_patch_volumes(&self) -> bool {
-        use ::kube::api::{Patch, PatchParams};
-        let operation =
-            RequestDescription { verb: "patch", resource: "persistentvolumes".to_owned() };
-        let (dry_run, empty) =
-            (PatchParams::default().dry_run(), Patch::Merge(serde_json::json!({})));
-        let patch =
-            || Request::new("/api/v1/persistentvolumes").patch("strongroom-asks", &dry_run, &empty);
-        !matches!(self.request(&operation, patch).await, Err(ApiFailure::Forbidden { .. }))
-    }
-
     /// Runs a request with a short timeout and few retries.
     pub(crate) async fn with_short_timeout<T>(
         &self,

@@ -8,8 +8,6 @@ use serde_json::Value;
 
 use super::plan::{ActionGround, DeletionTime, KubePlan, PlannedDeletion, PlannedObject};
 use super::rules::reach::{self, Reach};
-use crate::api::ApiFailure;
-use crate::api::list::{ListSelector, Lister};
 use crate::objects::json_fields::text;
 use crate::objects::name::{KindName, ObjectName};
 
@@ -66,11 +64,6 @@ pub(super) fn volume_name(name: &str) -> ObjectName {
 }
 
 impl KubePlan {
-    pub(super) async fn list_volumes(&self) -> Result<Vec<Value>, ApiFailure> {
-        let kind = self.kinds.get(&volume_name("").kind).ok_or(ApiFailure::NotFound)?;
-        Lister::new(&self.observer, kind, ListSelector::default()).collect().await
-    }
-
     /// Returns the patch that an existing volume needs before anything else is changed.
     pub(super) fn precaution_for(&self, volume: &Value) -> Option<Value> {
         let safety = Some(&self.volumes.safety).filter(|it| it.reach.covers(volume))?;
@@ -78,7 +71,10 @@ impl KubePlan {
         // The user has accepted the loss of a volume whose deletion the plan shows.
         let name = volume_name(text(&volume["metadata"]["name"]));
         let is_lost = |it: &PlannedDeletion| it.time == DeletionTime::WithCause && it.name == name;
-        (!self.deletions.iter().any(is_lost)).then_some(patch)
+        // `Retain` lets a terminating PV vanish, so only the step that replaces it may set that.
+        let is_replaced = self.volume_step(&name.to_string()).is_some_and(|it| it.is_recreated);
+        let is_skipped = is_replaced && !safety.is_guarded || self.deletions.iter().any(is_lost);
+        (!is_skipped).then_some(patch)
     }
 
     /// Returns the PVC of a step, unless the restore leaves it alone.

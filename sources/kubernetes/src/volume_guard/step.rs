@@ -1,15 +1,16 @@
-//! Decides the agent's next patch for one PV (invariants V2 and V3). Performs no I/O.
+//! Decides the patches of the agent (invariants V2 and V3) and of users for one PV. Performs no I/O.
 
 use backup::patterns::Patterns;
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
-use super::marks::{self, DELAY, DELAYED, ERASE_AFTER, ERASURE, FULL_DELAY, IMMEDIATE};
-use crate::objects::json_fields::{controller, text};
-use crate::objects::normalize::RECLAIM_ANNOTATION;
-use crate::objects::quantity;
+use super::marks::{self, DELAYED, ERASE_AFTER, ERASURE, IMMEDIATE, POLICY};
+use super::state::VolumeFacts;
+use super::state::VolumeState::{Bin, Bound, Erasing, Gone, Held, Retained};
+use crate::objects::json_fields::controller;
 
-const POLICY: &str = "persistentVolumeReclaimPolicy";
+const IN_USE: &str = "it belongs to a PVC that exists";
+const NOT_IN_BIN: &str = "it is not in the bin, because it has no erasure date";
 
 /// The guard's settings from `agent.toml`.
 pub(super) struct VolumeGuardSettings {
@@ -18,195 +19,123 @@ pub(super) struct VolumeGuardSettings {
     pub(super) temporary_namespaces: Patterns,
 }
 
-/// The clocks, and the other conditions of an erasure.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct StepConditions {
-    pub(super) agent_time: Timestamp,
-    pub(super) server_time: Timestamp,
-    pub(super) has_uptime: bool,
-    /// Whether the coordinators have confirmed the agent's epoch.
-    pub(super) is_active: bool,
-}
-
-/// The meaning of the annotation [`ERASE_AFTER`].
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum ErasureDate {
-    Absent,
-    OfOtherClaim,
-    Unparsable,
-    At(Timestamp),
-}
-
-/// The facts about a PV that the guard uses. They take far less memory than the object.
-pub(super) struct VolumeState {
-    pub(super) name: String,
-    pub(super) claim_uid: String,
-    pub(super) bytes: u64,
-    pub(super) date: ErasureDate,
-    label: Option<String>,
-    phase: String,
-    policy: String,
-    record: Option<String>,
-    /// `None` if the volume gets the whole delay.
-    created: Option<Timestamp>,
-    is_terminating: bool,
-    is_excluded: bool,
-    needs_label: bool,
-}
-
-/// One change to a PV.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum VolumeStep {
-    Label(&'static str),
-    /// Moves the volume into the bin. Without a date, the annotation stays as it is.
-    Retain(Option<Timestamp>),
-    /// Sets or removes only the date.
-    SetDate(Option<Timestamp>),
-    /// Lets Kubernetes erase a volume in the bin.
-    Erase,
-    /// Lets Kubernetes release and erase a terminating volume.
-    Release,
-}
-
-impl VolumeState {
-    pub(super) fn read(volume: &Value, settings: &VolumeGuardSettings) -> Self {
-        let (metadata, spec) = (&volume["metadata"], &volume["spec"]);
-        let (annotations, claim) = (&metadata["annotations"], &spec["claimRef"]);
-        let time = text(&annotations[ERASE_AFTER]).split_once('/').map(|(_, time)| time);
-        let date = match marks::erasure_date(volume) {
-            Some(date) => ErasureDate::At(date),
-            None if annotations[ERASE_AFTER].is_null() => ErasureDate::Absent,
-            None if time.is_some_and(|it| it.parse::<Timestamp>().is_ok()) => {
-                ErasureDate::OfOtherClaim
-            }
-            None => ErasureDate::Unparsable,
-        };
-        let created = text(&metadata["creationTimestamp"]).parse::<Timestamp>().ok();
-        let class = text(&spec["storageClassName"]);
-        Self {
-            name: text(&metadata["name"]).to_owned(),
-            claim_uid: text(&claim["uid"]).to_owned(),
-            bytes: quantity::bytes(text(&spec["capacity"]["storage"])).unwrap_or(0.0) as u64,
-            date,
-            label: marks::erasure(volume).map(str::to_owned),
-            phase: text(&volume["status"]["phase"]).to_owned(),
-            policy: text(&spec[POLICY]).to_owned(),
-            record: annotations[RECLAIM_ANNOTATION].as_str().map(str::to_owned),
-            created: created.filter(|_| annotations[FULL_DELAY].is_null()),
-            is_terminating: !metadata["deletionTimestamp"].is_null(),
-            is_excluded: settings.excluded_classes.iter().any(|it| it == class)
-                || settings.temporary_namespaces.matches(text(&claim["namespace"]).as_bytes()),
-            needs_label: settings.is_enabled && marks::erasure(volume).is_none(),
-        }
+impl VolumeGuardSettings {
+    pub(super) fn excludes(&self, volume: &VolumeFacts) -> bool {
+        self.excluded_classes.contains(&volume.class)
+            || self.temporary_namespaces.matches(volume.namespace.as_bytes())
     }
+}
 
-    /// Returns the next step. `claim` is the PVC with the UID in `claimRef`, if it exists.
-    pub(super) fn step(&self, claim: Option<&Value>, now: &StepConditions) -> Option<VolumeStep> {
-        if self.claim_uid.is_empty() {
-            return None;
-        }
-        if self.needs_label && self.phase == "Bound" && self.policy == "Delete" {
+/// The times on the clocks of the agent and of the API server.
+pub(super) type ClockTimes = [Timestamp; 2];
+
+impl VolumeFacts {
+    /// Returns the agent's patch that labels the volume, moves it into the bin, or removes an
+    /// outdated date. `claim` is the PVC with the UID in `claimRef`, if it exists.
+    pub(super) fn protection(
+        &self,
+        claim: Option<&Value>,
+        settings: &VolumeGuardSettings,
+        [agent, server]: ClockTimes,
+    ) -> Option<Value> {
+        // The policy ignores a mistyped label, so that is replaced too.
+        if settings.is_enabled && self.needs_guard() && self.label != DELAYED {
             let is_ephemeral = claim.and_then(controller).is_some_and(|it| it["kind"] == "Pod");
-            let is_exempt = is_ephemeral || self.is_excluded;
-            return Some(VolumeStep::Label(if is_exempt { IMMEDIATE } else { DELAYED }));
+            let is_exempt = self.label.is_empty() && (is_ephemeral || settings.excludes(self));
+            let label = if is_exempt { IMMEDIATE } else { DELAYED };
+            return Some(json!({"metadata": {"labels": {ERASURE: label}}}));
         }
-        if claim.is_some() {
-            return (self.date != ErasureDate::Absent).then_some(VolumeStep::SetDate(None));
-        }
-        let is_due = |date: Timestamp| {
-            let has_expired = now.has_uptime && date <= now.agent_time.min(now.server_time);
-            match self.label.as_deref() {
-                None | Some(DELAYED) => now.is_active && has_expired,
-                label => now.is_active && label == Some(IMMEDIATE),
+        let is_unreadable = self.date_mark.as_deref().is_some_and(|mark| {
+            mark.split_once('/').is_none_or(|it| it.1.parse::<Timestamp>().is_err())
+        });
+        match self.state(claim.is_some()) {
+            Bound if self.date_mark.is_some() => Some(self.dated(None)),
+            Held if self.policy != "Delete" || is_unreadable && !self.is_terminating => {
+                Some(marks::retention(&self.policy, &self.claim_uid))
             }
-        };
-        if !self.is_delayed() || self.is_released() {
-            let is_in_bin = self.phase == "Released" && self.policy == "Retain";
-            let has_expired = matches!(self.date, ErasureDate::At(date) if is_due(date));
-            return (is_in_bin && self.has_record() && has_expired).then_some(VolumeStep::Erase);
+            Held if self.is_terminating && (is_unreadable || self.date.is_some()) => None,
+            Held => Some(self.binned(self.date.max(Some(self.date_from(agent.max(server)))))),
+            _ => None,
         }
-        let start = now.agent_time.max(now.server_time);
-        let age = self.created.filter(|it| *it <= start).map(|it| start.duration_since(it));
-        let end = start.checked_add(age.map_or(DELAY, |age| age.min(DELAY))).ok()?;
+    }
+
+    /// Returns the agent's patch that lets Kubernetes erase the volume. That always takes a date.
+    pub(super) fn expiry(
+        &self,
+        has_claim: bool,
+        has_uptime: bool,
+        [agent, server]: ClockTimes,
+    ) -> Option<Value> {
+        let has_passed = self.date? <= agent.min(server) && has_uptime;
+        let is_due = self.label == IMMEDIATE || has_passed && ["", DELAYED].contains(&&*self.label);
+        let is_ready = match self.state(has_claim) {
+            Bin => self.phase == "Released",
+            Held => self.is_terminating && self.policy == "Delete",
+            _ => false,
+        };
+        (is_due && is_ready).then(|| self.erasure())
+    }
+
+    /// Returns a user's patch that erases the volume, unless it needs none, or the reason for a refusal.
+    pub(crate) fn erase(&self, has_claim: bool) -> Result<Option<Value>, &'static str> {
+        match self.state(has_claim) {
+            Bound => Err(IN_USE),
+            Retained => Err(NOT_IN_BIN),
+            Held | Bin => Ok(Some(self.erasure())),
+            Erasing | Gone => Ok(None),
+        }
+    }
+
+    /// Returns a user's patch that keeps the volume for at least this long, or else for good.
+    pub(crate) fn keep(
+        &self,
+        has_claim: bool,
+        now: Timestamp,
+        duration: Option<SignedDuration>,
+    ) -> Result<Value, &'static str> {
+        let earliest = self.date.unwrap_or_else(|| self.date_from(now));
+        let date = duration.map(|it| now.checked_add(it).unwrap_or(Timestamp::MAX).max(earliest));
+        let mut patch = self.binned(date);
+        patch["metadata"]["labels"][ERASURE] = DELAYED.into();
+        match self.state(has_claim) {
+            Bound => Err(IN_USE),
+            Retained => Err(NOT_IN_BIN),
+            Erasing | Gone => Err("Kubernetes is already erasing it"),
+            Held if self.is_terminating && date.is_none() => {
+                Err("its PV is terminating, so it needs an erasure date")
+            }
+            Held | Bin => Ok(patch),
+        }
+    }
+
+    fn dated(&self, date: Option<Timestamp>) -> Value {
+        let mark = date.map(|date| format!("{}/{date:.0}", self.claim_uid));
+        json!({"metadata": {"annotations": {ERASE_AFTER: mark}}})
+    }
+
+    fn binned(&self, date: Option<Timestamp>) -> Value {
+        let mut patch = self.dated(date);
         // With `Retain`, a terminating PV would vanish, and leak its disk.
-        match (self.is_terminating, self.date) {
-            (true, ErasureDate::At(date)) => is_due(date).then_some(VolumeStep::Release),
-            (true, ErasureDate::Unparsable) => None,
-            (true, _) => Some(VolumeStep::SetDate(Some(end))),
-            (false, ErasureDate::At(date)) => Some(VolumeStep::Retain(Some(date.max(end)))),
-            (false, ErasureDate::Unparsable) => Some(VolumeStep::Retain(None)),
-            (false, _) => Some(VolumeStep::Retain(Some(end))),
+        if self.policy != "Retain" && !self.is_terminating {
+            json_patch::merge(&mut patch, &marks::retention(&self.policy, &self.claim_uid));
         }
+        patch
     }
 
-    fn has_record(&self) -> bool {
-        self.record.as_deref().and_then(|it| it.strip_prefix("Delete/")) == Some(&*self.claim_uid)
-    }
-
-    fn is_delayed(&self) -> bool {
-        self.label.as_deref() == Some(DELAYED) && self.policy == "Delete"
-    }
-
-    pub(super) fn is_released(&self) -> bool {
-        self.phase == "Released" || self.phase == "Failed"
-    }
-
-    /// Returns whether the volume relies on later steps of the agent.
-    pub(super) fn is_marked(&self) -> bool {
-        self.is_delayed() || self.date != ErasureDate::Absent
-    }
-
-    pub(super) fn is_in_bin(&self) -> bool {
-        self.date != ErasureDate::Absent && (self.is_released() || self.is_terminating)
-    }
-
-    /// Returns whether the volume was released although the policy should have prevented it.
-    pub(super) fn has_bypassed_guard(&self) -> bool {
-        self.is_delayed() && self.is_released() && !self.has_record()
-    }
-
-    pub(super) fn is_left_retained(&self) -> bool {
-        let is_retained = self.phase == "Bound" && self.policy == "Retain";
-        is_retained && self.record.is_some() && self.date == ErasureDate::Absent
-    }
-
-    /// Returns whether the guard is meant for this volume.
-    pub(super) fn needs_guard(&self) -> bool {
-        let is_exempt = self.is_excluded || self.label.as_deref() == Some(IMMEDIATE);
-        self.phase == "Bound" && self.policy == "Delete" && !is_exempt
-    }
-}
-
-impl VolumeStep {
-    pub(super) const fn erases(self) -> bool {
-        matches!(self, Self::Erase | Self::Release)
-    }
-
-    /// Returns the JSON merge patch.
-    pub(super) fn patch(self, volume: &Value) -> Value {
-        let dated = |date: Option<Timestamp>| {
-            let mark = date.map(|date| marks::date_mark(volume, date));
-            json!({"metadata": {"annotations": {ERASE_AFTER: mark}}})
-        };
-        match self {
-            Self::Label(value) => json!({"metadata": {"labels": {ERASURE: value}}}),
-            Self::Release => Self::Label(IMMEDIATE).patch(volume),
-            Self::SetDate(date) => dated(date),
-            Self::Retain(date) => {
-                let record = format!("Delete/{}", text(&volume["spec"]["claimRef"]["uid"]));
-                let mut patch = if date.is_some() { dated(date) } else { json!({}) };
-                patch["metadata"]["annotations"][RECLAIM_ANNOTATION] = record.into();
-                patch["spec"][POLICY] = "Retain".into();
-                patch
-            }
-            // The record stays, and shows that the guard was not bypassed.
-            Self::Erase => {
-                json!({"metadata": {"annotations": {ERASE_AFTER: null}}, "spec": {POLICY: "Delete"}})
-            }
+    /// The record stays, and shows that the guard was not bypassed.
+    fn erasure(&self) -> Value {
+        let mut patch = self.dated(None);
+        patch["spec"][POLICY] = "Delete".into();
+        if !self.is_released() {
+            patch["metadata"]["labels"][ERASURE] = IMMEDIATE.into();
         }
+        patch
     }
 }
 
 #[cfg(test)]
 #[path = "step_tests.rs"]
 mod tests;
+#[cfg(test)]
+#[path = "user_step_tests.rs"]
+mod user_tests;

@@ -1,8 +1,8 @@
 //! Tests the agent's step against a model of the PV controller, a provisioner and the policy.
 
-use jiff::SignedDuration;
-
 use super::*;
+use crate::objects::normalize::RECLAIM_ANNOTATION;
+use crate::volume_guard::marks::{DELAY, FULL_DELAY};
 
 const HOUR: SignedDuration = SignedDuration::from_hours(1);
 const MONTH: SignedDuration = SignedDuration::from_hours(30 * 24);
@@ -16,8 +16,22 @@ fn start() -> Timestamp {
     "2027-01-01T00:00:00Z".parse().unwrap()
 }
 
-fn at(time: Timestamp) -> StepConditions {
-    StepConditions { agent_time: time, server_time: time, has_uptime: true, is_active: true }
+/// Returns the agent's next patch for a volume.
+fn step(
+    volume: &Value,
+    claim: Option<&Value>,
+    is_enabled: bool,
+    (has_uptime, times): (bool, ClockTimes),
+) -> Option<Value> {
+    let facts = VolumeFacts::read(volume);
+    let protection = facts.protection(claim, &settings(is_enabled), times);
+    let expiry = facts.expiry(claim.is_some(), has_uptime, times);
+    assert!(protection.is_none() || expiry.is_none(), "the agent's loops disagree: {volume}");
+    protection.or(expiry)
+}
+
+fn at(time: Timestamp) -> (bool, ClockTimes) {
+    (true, [time; 2])
 }
 
 fn bound_volume(change: &Value) -> Value {
@@ -76,11 +90,11 @@ impl ClusterModel {
         self.is_gone = self.is_erased || self.is("Released", "Retain") && self.is_terminating();
     }
 
-    fn run_agent(&mut self, now: &StepConditions, is_enabled: bool) {
-        let state = VolumeState::read(&self.volume, &settings(is_enabled));
-        let Some(step) = state.step(self.has_claim.then_some(&Value::Null), now) else { return };
+    fn run_agent(&mut self, now: (bool, ClockTimes), is_enabled: bool) {
+        let claim = self.has_claim.then_some(&Value::Null);
+        let Some(patch) = step(&self.volume, claim, is_enabled, now) else { return };
         let (before, is_immediate) = (self.volume.clone(), self.label() == Some(IMMEDIATE));
-        self.patch(step.patch(&before));
+        self.patch(patch);
         assert_eq!(self.volume["spec"]["claimRef"], before["spec"]["claimRef"], "V2");
         assert!(!self.is_terminating() || self.volume["spec"] == before["spec"], "a disk leaks");
         let sets_delete =
@@ -90,8 +104,10 @@ impl ClusterModel {
         }
         if sets_delete || !is_immediate && self.label() == Some(IMMEDIATE) {
             let date = marks::erasure_date(&before).expect("V3");
-            let is_due = now.has_uptime && date <= now.agent_time && date <= now.server_time;
-            assert!(step.erases() && now.is_active && (is_due || is_immediate), "V3");
+            let is_due = now.0 && now.1.iter().all(|time| date <= *time);
+            assert!(is_due || is_immediate, "V3");
+            let expiry = VolumeFacts::read(&before).expiry(self.has_claim, now.0, now.1);
+            assert!(expiry.is_some(), "V3: only expiries wait for a confirmed epoch");
             assert!(is_immediate || self.erasable_from.is_some_and(|it| it <= self.now), "V1");
             self.erasable_from = Some(self.now);
         }
@@ -168,7 +184,7 @@ fn invariant_v1_v2_v3_hold_in_random_histories() {
             is_erased: false,
             is_gone: false,
         };
-        model.run_agent(&at(start()), true);
+        model.run_agent(at(start()), true);
         for _ in 0..random.u32(1..60) {
             match random.u8(0..4) {
                 0 => model.run_user(random.u8(0..13)),
@@ -176,16 +192,16 @@ fn invariant_v1_v2_v3_hold_in_random_histories() {
                 2 => model.run_controllers(),
                 _ => {
                     // The agent's clock may jump either way, and the server's may be behind.
-                    let mut now = at(model.now);
+                    let (mut has_uptime, [mut agent, mut server]) = at(model.now);
                     match random.u8(0..8) {
-                        0 => now.agent_time += MONTH,
-                        1 => now.agent_time -= MONTH,
-                        2 => now.server_time -= MONTH,
-                        3 => now.has_uptime = false,
-                        4 => now.is_active = false,
+                        0 => agent += MONTH,
+                        1 => agent -= MONTH,
+                        2 => server -= MONTH,
+                        3 => has_uptime = false,
+                        4 => continue,
                         _ => {}
                     }
-                    model.run_agent(&now, random.bool());
+                    model.run_agent((has_uptime, [agent, server]), random.bool());
                 }
             }
             if model.is_gone {
@@ -200,7 +216,7 @@ fn invariant_v1_v2_v3_hold_in_random_histories() {
         for _ in 0..4 {
             if !model.is_gone {
                 model.now += MONTH * 2;
-                model.run_agent(&at(model.now), false);
+                model.run_agent(at(model.now), false);
                 model.run_controllers();
             }
         }
@@ -221,50 +237,57 @@ fn invariant_v1_v2_v3_hold_in_random_histories() {
 
 #[test]
 fn volumes_are_labeled_once_by_their_use() {
-    let step = |change: Value, claim: Value, is_enabled: bool| {
-        let state = VolumeState::read(&bound_volume(&change), &settings(is_enabled));
-        state.step(Some(&claim), &at(start()))
+    let label = |change: Value, claim: Value, is_enabled: bool| {
+        let patch = step(&bound_volume(&change), Some(&claim), is_enabled, at(start()))?;
+        marks::erasure(&patch).map(str::to_owned)
     };
     let of_pod = json!({"metadata": {"ownerReferences": [{"kind": "Pod", "controller": true}]}});
-    assert_eq!(step(json!({}), of_pod, true), Some(VolumeStep::Label(IMMEDIATE)));
-    assert_eq!(step(json!({}), json!({}), false), None);
-    for (change, label) in [
+    assert_eq!(label(json!({}), of_pod, true).as_deref(), Some(IMMEDIATE));
+    assert_eq!(label(json!({}), json!({}), false), None);
+    for (change, expected) in [
         (json!({}), Some(DELAYED)),
         (json!({"spec": {"storageClassName": "local"}}), Some(IMMEDIATE)),
         (json!({"spec": {"claimRef": {"namespace": "preview-7"}}}), Some(IMMEDIATE)),
         (json!({"spec": {POLICY: "Retain"}}), None),
         (json!({"status": {"phase": "Released"}}), None),
         (json!({"metadata": {"labels": {ERASURE: IMMEDIATE}}}), None),
+        (json!({"metadata": {"labels": {ERASURE: "Delayed"}}}), Some(DELAYED)),
     ] {
-        assert_eq!(step(change, json!({}), true), label.map(VolumeStep::Label));
+        assert_eq!(label(change, json!({}), true).as_deref(), expected);
     }
 }
 
 #[test]
 fn delay_is_the_age_up_to_seven_days() {
     let mut volume = bound_volume(&json!({"metadata": {"labels": {ERASURE: DELAYED}}}));
-    let step = |volume: &Value, age: SignedDuration| {
-        VolumeState::read(volume, &settings(true)).step(None, &at(start() + age))
+    let end = |volume: &Value, age: SignedDuration| {
+        let binned = bound_volume(&step(volume, None, true, at(start() + age)).unwrap());
+        assert_eq!(VolumeFacts::read(&binned).state(false), Bin);
+        marks::erasure_date(&binned).unwrap().duration_since(start())
     };
-    let retain = |end: SignedDuration| Some(VolumeStep::Retain(Some(start() + end)));
-    assert_eq!(step(&volume, HOUR), retain(HOUR * 2));
-    assert_eq!(step(&volume, MONTH), retain(MONTH + DELAY));
+    assert_eq!(end(&volume, HOUR), HOUR * 2);
+    assert_eq!(end(&volume, MONTH), MONTH + DELAY);
     volume["metadata"]["annotations"][FULL_DELAY] = "true".into();
-    assert_eq!(step(&volume, HOUR), retain(HOUR + DELAY));
+    assert_eq!(end(&volume, HOUR), HOUR + DELAY);
 }
 
 #[test]
-fn immediate_needs_no_uptime_and_unknown_labels_keep_data() {
-    let step = |label: &str, now: StepConditions| {
-        let volume = bound_volume(
-            &json!({"spec": {POLICY: "Retain"}, "status": {"phase": "Released"},
-            "metadata": {"labels": {ERASURE: label},
-                "annotations": {ERASE_AFTER: "0/2027-01-08T00:00:00Z", RECLAIM_ANNOTATION: "Delete/0"}}}),
-        );
-        VolumeState::read(&volume, &settings(true)).step(None, &now)
+fn held_volume_with_another_policy_is_retained_for_good() {
+    let change = json!({"metadata": {"labels": {ERASURE: DELAYED}}, "spec": {POLICY: "Recycle"}});
+    let patch = step(&bound_volume(&change), None, true, at(start())).unwrap();
+    assert_eq!(patch, marks::retention("Recycle", "0"));
+}
+
+#[test]
+fn immediate_waives_the_uptime_but_needs_a_date() {
+    let erases = |label: &str, date: Option<&str>, now: (bool, ClockTimes)| {
+        let annotations = json!({ERASE_AFTER: date, RECLAIM_ANNOTATION: "Delete/0"});
+        let change = json!({"spec": {POLICY: "Retain"}, "status": {"phase": "Released"},
+            "metadata": {"labels": {ERASURE: label}, "annotations": annotations}});
+        step(&bound_volume(&change), None, true, now).is_some()
     };
-    let just_started = StepConditions { has_uptime: false, ..at(start()) };
-    assert_eq!(step(IMMEDIATE, just_started), Some(VolumeStep::Erase));
-    assert_eq!(step(DELAYED, at(start() + MONTH)), Some(VolumeStep::Erase));
-    assert_eq!(step("Immediate", at(start() + MONTH)), None);
+    let (date, later) = (Some("0/2027-01-08T00:00:00Z"), at(start() + MONTH));
+    assert!(erases(IMMEDIATE, date, (false, [start(); 2])) && erases(DELAYED, date, later));
+    assert!(!erases("Immediate", date, later), "the label is unknown");
+    assert!(!erases(IMMEDIATE, None, later), "a swap has replaced this volume");
 }

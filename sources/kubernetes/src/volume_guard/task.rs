@@ -3,27 +3,25 @@
 //! The task also runs while the guard is off, so that the volumes that still have marks expire.
 
 use std::collections::{BTreeMap, HashMap};
-use std::convert::Infallible;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use backup::patterns::Patterns;
-use backup::source::{GuardContext, GuardHost, SourceGuard, configs_of};
+use backup::source::{GuardHost, KubeConnection};
 use futures::future::join_all;
 use jiff::Timestamp;
 use proto_types::env::Clock;
 use proto_types::lock;
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::time::sleep;
 
-use super::findings::{PROBE_TASK, VolumeFindings, VolumeObservations, WATCH_TASK};
-use super::requests;
-use super::step::{StepConditions, VolumeGuardSettings, VolumeState};
+use super::requests::{self, CLAIM, VOLUME};
+use super::state::VolumeFacts;
+use super::step::{ClockTimes, VolumeGuardSettings};
 use crate::api::list::{ListEvent, ListSelector, Lister};
 use crate::api::watch_request::{WatchUpdate, watch};
+use crate::api::{ApiFailure, KubeApi};
 use crate::objects::json_fields::text;
-use crate::{ApiFailure, KindName, KubeApi, KubeConnection, KubernetesConfig, ServedKind};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The time between probes of the policy, and before a retry.
@@ -31,74 +29,30 @@ const RETRY_DELAY: Duration = Duration::from_secs(15);
 /// Without the guard, an agent need not have access to volumes.
 const UNAUTHORIZED_DELAY: Duration = Duration::from_secs(600);
 const CONCURRENT_STEPS: usize = 8;
-/// The uptime that an erasure needs. Tests set it with `STRONGROOM_TEST_ERASURE_UPTIME_SECONDS`.
-const UPTIME_SECONDS: u64 = 3600;
 
-/// Whether a task succeeded. The error is the reason to report, unless the failure is transient.
-type TaskResult = Result<(), Option<&'static str>>;
+pub(super) const PROBE: &str = "confirm that the volume guard's policy is in force";
+pub(super) const PROTECT: &str = "label or retain volumes";
+pub(super) const ERASE: &str = "erase volumes";
 
-struct VolumeTask {
-    connection: KubeConnection,
-    settings: VolumeGuardSettings,
-    host: Arc<dyn GuardHost>,
-    clock: Arc<dyn Clock>,
+/// Whether a duty was done. The error is the reason to report, unless the failure is transient.
+type DutyResult = Result<(), Option<&'static str>>;
+/// The duty whose watch failed, and the cause.
+type WatchFailure = (&'static str, ApiFailure);
+/// The objects of one kind by UID, once they have been listed.
+type WatchCache<T> = Mutex<Option<HashMap<String, T>>>;
+
+pub(super) struct VolumeTask {
+    pub(super) connection: KubeConnection,
+    pub(super) settings: VolumeGuardSettings,
+    pub(super) clock: Arc<dyn Clock>,
     /// The monotonic time from which volumes may expire.
-    expires_from_ms: u64,
-    api: Mutex<Option<KubeApi>>,
-    /// The UIDs of the PVCs, once they have been listed.
-    claims: Mutex<Option<HashMap<String, ()>>>,
-    observed: Arc<VolumeObservations>,
-}
-
-/// Starts the task for a cluster's first source that enables the guard, or else for its first source.
-pub(crate) fn start(
-    config: &KubernetesConfig,
-    agent: &GuardContext<'_>,
-) -> Option<Box<dyn SourceGuard>> {
-    let sources = configs_of::<KubernetesConfig>(agent.sources);
-    let sources = sources.filter(|(_, it)| it.connection == config.connection);
-    sources.min_by_key(|(_, it)| !it.volume_guard).filter(|(name, _)| *name == agent.source)?;
-    let uptime = std::env::var("STRONGROOM_TEST_ERASURE_UPTIME_SECONDS").ok();
-    let uptime = uptime.and_then(|it| it.parse::<u32>().ok()).map_or(UPTIME_SECONDS, u64::from);
-    let observed = Arc::new(VolumeObservations {
-        is_enabled: config.volume_guard,
-        volumes: Mutex::new(None),
-        obstacles: Mutex::new(BTreeMap::new()),
-        is_probed: AtomicBool::new(!config.volume_guard),
-        bypasses: AtomicU64::new(0),
-    });
-    let task = VolumeTask {
-        connection: config.connection.clone(),
-        settings: VolumeGuardSettings {
-            is_enabled: config.volume_guard,
-            excluded_classes: config.volume_guard_exclude_classes.clone(),
-            temporary_namespaces: Patterns::new(agent.temporary_namespaces).unwrap_or_default(),
-        },
-        host: agent.host.clone(),
-        clock: agent.env.clock.clone(),
-        expires_from_ms: agent.env.clock.elapsed_millis() + uptime * 1000,
-        api: Mutex::new(None),
-        claims: Mutex::new(None),
-        observed: observed.clone(),
-    };
-    let stop = agent.stop.clone();
-    let run = async move {
-        stop.run_until_cancelled(task.run()).await;
-    };
-    agent.env.spawn.task("guard volumes", Box::pin(run));
-    Some(Box::new(VolumeFindings { source: agent.source.to_owned(), observed }))
-}
-
-fn served(kind: &str, namespaced: bool) -> ServedKind {
-    ServedKind {
-        name: KindName::new("", kind),
-        version: "v1".to_owned(),
-        plural: format!("{}s", kind.to_lowercase()),
-        namespaced,
-        has_status: true,
-        is_mixed: false,
-        verbs: Vec::new(),
-    }
+    pub(super) expires_from_ms: u64,
+    pub(super) volumes: WatchCache<VolumeFacts>,
+    pub(super) claims: WatchCache<()>,
+    /// The duties that were tried, each with the reason if it keeps failing.
+    pub(super) duties: Mutex<BTreeMap<&'static str, Option<&'static str>>>,
+    /// Number of volumes that bypassed the guard, and have not been reported.
+    pub(super) bypasses: AtomicU64,
 }
 
 /// Returns why a request will keep failing. The server's message may contain names (invariant K1).
@@ -112,144 +66,138 @@ fn reason(failure: ApiFailure) -> Option<&'static str> {
 }
 
 impl VolumeTask {
-    async fn run(&self) {
-        let (volumes, claims) =
-            (served("PersistentVolume", false), served("PersistentVolumeClaim", true));
-        let read = |volume: &Value, before: Option<&VolumeState>| {
-            let state = VolumeState::read(volume, &self.settings);
-            // A user may set `Delete` on a volume that was released with `Retain`.
-            let is_new = before.is_none_or(|it| !it.is_released());
-            if self.settings.is_enabled && is_new && state.has_bypassed_guard() {
-                self.observed.bypasses.fetch_add(1, Relaxed);
-            }
-            state
-        };
-        let watch_claims = async {
-            while !self.settings.is_enabled && !self.observed.has_marks() {
-                sleep(POLL_INTERVAL).await;
-            }
-            self.follow("watch PVCs", &claims, &self.claims, &|_, _| ()).await;
-        };
-        tokio::join!(
-            self.follow(WATCH_TASK, &volumes, &self.observed.volumes, &read),
-            watch_claims,
-            self.probe(),
-            // Erasures have their own loop, because only they wait for the coordinators.
-            self.work("label or retain volumes", [&volumes, &claims], false),
-            self.work("erase volumes", [&volumes, &claims], true),
-        );
+    /// Collects from the watched volumes. `pick` also gets whether a volume seems to have its PVC.
+    pub(super) fn pick<T>(&self, pick: impl Fn(&VolumeFacts, bool) -> Option<T>) -> Vec<T> {
+        let (volumes, claims) = (lock(&self.volumes), lock(&self.claims));
+        let picked = volumes.iter().flat_map(HashMap::values).filter_map(|volume| {
+            let has_claim = claims.as_ref().map(|it| it.contains_key(&volume.claim_uid));
+            pick(volume, has_claim.unwrap_or(!volume.is_released()))
+        });
+        picked.collect()
     }
 
-    /// Keeps `cache` up to date. Its keys are UIDs, and `read` also gets an object's previous value.
-    async fn follow<T: Send>(
-        &self,
-        task: &'static str,
-        kind: &ServedKind,
-        cache: &Mutex<Option<HashMap<String, T>>>,
-        read: &(dyn Fn(&Value, Option<&T>) -> T + Sync),
-    ) {
-        loop {
-            let Err(failure) = self.list_and_watch(task, kind, cache, read).await;
+    pub(super) fn is_needed(&self) -> bool {
+        self.settings.is_enabled || !self.pick(|it, _| it.is_guarded().then_some(())).is_empty()
+    }
+
+    fn record(&self, duty: &'static str, result: DutyResult) {
+        let reason = result.err().flatten();
+        let is_new = result != Err(None) && lock(&self.duties).insert(duty, reason) != Some(reason);
+        if let Some(reason) = reason.filter(|_| is_new && self.is_needed()) {
+            tracing::warn!(duty, reason, "the volume guard cannot complete a task");
+        }
+    }
+
+    pub(super) async fn run(&self, host: &dyn GuardHost) {
+        while let Err((duty, failure)) = self.connect_and_work(host).await {
             let is_denied = matches!(failure, ApiFailure::Forbidden { .. } | ApiFailure::NotFound);
-            self.observed.record(task, Err(reason(failure)));
+            self.record(duty, Err(reason(failure)));
             let is_optional = is_denied && !self.settings.is_enabled;
             sleep(if is_optional { UNAUTHORIZED_DELAY } else { RETRY_DELAY }).await;
         }
     }
 
-    async fn list_and_watch<T: Send>(
-        &self,
-        task: &'static str,
-        kind: &ServedKind,
-        cache: &Mutex<Option<HashMap<String, T>>>,
-        read: &(dyn Fn(&Value, Option<&T>) -> T + Sync),
-    ) -> Result<Infallible, ApiFailure> {
-        let api = KubeApi::connect_agent(&self.connection).await?;
-        *lock(&self.api) = Some(api.clone());
-        let uid = |object: &Value| text(&object["metadata"]["uid"]).to_owned();
-        let entry = |object: &Value| {
-            let (key, cache) = (uid(object), lock(cache));
-            let value = read(object, cache.as_ref().and_then(|it| it.get(&key)));
-            (key, value)
+    /// Runs until a watch fails.
+    async fn connect_and_work(&self, host: &dyn GuardHost) -> Result<(), WatchFailure> {
+        let api = KubeApi::connect_agent(&self.connection).await.map_err(|it| ("watch PVs", it))?;
+        let read = |volume: &Value, before: Option<&VolumeFacts>| {
+            let facts = VolumeFacts::read(volume);
+            // A user may set `Delete` on a volume that was released with `Retain`.
+            let is_new = before.is_none_or(|it| !it.is_released());
+            if self.settings.is_enabled && is_new && facts.has_bypassed_guard() {
+                self.bypasses.fetch_add(1, Relaxed);
+            }
+            facts
         };
-        let (all, mut listed) = (ListSelector::default(), Vec::new());
-        let list = Lister::new(&api, kind, all.clone()).all(|event| match event {
+        let watch_claims = async {
+            while !self.is_needed() {
+                sleep(POLL_INTERVAL).await;
+            }
+            self.follow(&api, ("watch PVCs", CLAIM), &self.claims, &|_, _| ()).await
+        };
+        tokio::select! {
+            result = self.follow(&api, ("watch PVs", VOLUME), &self.volumes, &read) => result,
+            result = watch_claims => result,
+            () = self.repeat(&api, host, PROBE) => Ok(()),
+            () = self.repeat(&api, host, PROTECT) => Ok(()),
+            // Erasures have their own loop, because only they wait for the coordinators.
+            () = self.repeat(&api, host, ERASE) => Ok(()),
+        }
+    }
+
+    /// Keeps `cache` up to date. `read` also gets an object's previous value.
+    async fn follow<T: Send>(
+        &self,
+        api: &KubeApi,
+        (duty, kind): (&'static str, &str),
+        cache: &WatchCache<T>,
+        read: &(dyn Fn(&Value, Option<&T>) -> T + Sync),
+    ) -> Result<(), WatchFailure> {
+        let entry = |object: &Value| {
+            let (uid, cache) = (text(&object["metadata"]["uid"]), lock(cache));
+            (uid.to_owned(), read(object, cache.as_ref().and_then(|it| it.get(uid))))
+        };
+        let (kind, all, mut listed) = (requests::served(kind), ListSelector::default(), Vec::new());
+        let list = Lister::new(api, &kind, all.clone()).all(|event| match event {
             ListEvent::Begin => listed.clear(),
             ListEvent::Object(object) => listed.push(entry(&object)),
         });
-        let mut version = list.await?;
+        let mut version = list.await.map_err(|it| (duty, it))?;
         *lock(cache) = Some(listed.into_iter().collect());
         loop {
             let update = |update| match update {
-                WatchUpdate::Something => self.observed.record(task, Ok(())),
+                WatchUpdate::Something => self.record(duty, Ok(())),
                 WatchUpdate::Present(object) => {
-                    let (key, value) = entry(&object);
-                    lock(cache).get_or_insert_default().insert(key, value);
+                    let (uid, value) = entry(&object);
+                    lock(cache).get_or_insert_default().insert(uid, value);
                 }
                 WatchUpdate::Gone(object) => {
-                    lock(cache).get_or_insert_default().remove(&uid(&object));
+                    lock(cache).get_or_insert_default().remove(text(&object["metadata"]["uid"]));
                 }
             };
-            watch(&api, kind, &all, &mut version, update).await?;
+            watch(api, &kind, &all, &mut version, update).await.map_err(|it| (duty, it))?;
         }
     }
 
-    /// Keeps asking whether the policy is in force. That takes a volume.
-    async fn probe(&self) {
-        if !self.settings.is_enabled {
-            return;
+    async fn repeat(&self, api: &KubeApi, host: &dyn GuardHost, duty: &'static str) {
+        while lock(&self.volumes).is_none() {
+            sleep(POLL_INTERVAL).await;
         }
         loop {
-            let api = lock(&self.api).clone();
-            let name = lock(&self.observed.volumes)
-                .as_ref()
-                .map(|all| all.values().next().map(|it| it.name.clone()));
-            let result: TaskResult = match (&api, &name) {
-                (Some(api), Some(Some(name))) => {
-                    match requests::is_in_force(api, &json!({"metadata": {"name": name}})).await {
-                        Ok(true) => Ok(()),
-                        Ok(false) => Err(Some("the policy or its binding is missing or inactive")),
-                        Err(failure) => Err(reason(failure)),
-                    }
-                }
-                (_, Some(None)) => Ok(()),
-                _ => Err(None),
+            let result = match duty {
+                PROBE => self.probe(api).await,
+                _ => self.take_steps(api, host, duty == ERASE).await,
             };
-            self.observed.record(PROBE_TASK, result);
-            self.observed.is_probed.fetch_or(result != Err(None), Relaxed);
-            sleep(if name.flatten().is_some() { RETRY_DELAY } else { POLL_INTERVAL }).await;
+            self.record(duty, result);
+            sleep(if result.is_ok() && duty != PROBE { POLL_INTERVAL } else { RETRY_DELAY }).await;
         }
     }
 
-    async fn work(&self, task: &'static str, kinds: [&ServedKind; 2], erases: bool) {
-        loop {
-            let result = self.take_steps(kinds, erases).await;
-            self.observed.record(task, result);
-            sleep(if result.is_ok() { POLL_INTERVAL } else { RETRY_DELAY }).await;
-        }
+    /// Asks whether the policy is in force. That takes a volume.
+    async fn probe(&self, api: &KubeApi) -> DutyResult {
+        let name = self.pick(|it, _| self.settings.is_enabled.then(|| it.name.clone())).pop();
+        let Some(name) = name else { return Ok(()) };
+        let is_in_force = requests::is_in_force(api, &name).await.map_err(reason)?;
+        is_in_force.then_some(()).ok_or(Some("the policy or its binding is missing or inactive"))
     }
 
     /// Takes either the steps that erase volumes, or the others.
-    async fn take_steps(&self, kinds: [&ServedKind; 2], erases: bool) -> TaskResult {
-        let millis = i64::try_from(self.clock.now().as_millis()).unwrap_or(i64::MAX);
-        let Ok(agent_time) = Timestamp::from_millisecond(millis) else { return Err(None) };
-        let has_uptime = self.clock.elapsed_millis() >= self.expires_from_ms;
-        let mut now =
-            StepConditions { agent_time, server_time: agent_time, has_uptime, is_active: erases };
-        if self.candidates(&now).is_empty() {
+    async fn take_steps(&self, api: &KubeApi, host: &dyn GuardHost, erases: bool) -> DutyResult {
+        let now = Timestamp::from_millisecond(self.clock.now().as_millis().cast_signed());
+        let Ok(now) = now else { return Err(None) };
+        if self.candidates(erases, [now; 2]).is_empty() {
             return Ok(());
         }
-        let Some(api) = lock(&self.api).clone() else { return Err(None) };
-        now.server_time = api.server_time().await.map_err(reason)?;
-        let names = self.candidates(&now);
+        let times = [now, api.server_time().await.map_err(reason)?];
+        let names = self.candidates(erases, times);
         if erases && !names.is_empty() {
             let unconfirmed = Some("no coordinator has confirmed that it is the active agent");
-            let access = self.host.access().await.ok_or(unconfirmed)?;
+            let access = host.access().await.ok_or(unconfirmed)?;
             access.require_active().await.map_err(|_| unconfirmed)?;
         }
         let mut result = Ok(());
         for chunk in names.chunks(CONCURRENT_STEPS) {
-            let steps = join_all(chunk.iter().map(|name| self.take_step(&api, kinds, name, &now)));
+            let steps = join_all(chunk.iter().map(|name| self.take_step(api, name, erases, times)));
             for outcome in steps.await {
                 match outcome {
                     Ok(()) | Err(ApiFailure::Conflict(_) | ApiFailure::NotFound) => {}
@@ -265,39 +213,38 @@ impl VolumeTask {
     }
 
     /// Returns the names of the volumes that need a step, according to the watches.
-    fn candidates(&self, now: &StepConditions) -> Vec<String> {
-        let (volumes, claims) = (lock(&self.observed.volumes), lock(&self.claims));
-        let has_step = |volume: &&VolumeState| {
-            let exists = claims.as_ref().map(|it| it.contains_key(&volume.claim_uid));
-            let claim = exists.unwrap_or(!volume.is_in_bin()).then_some(&Value::Null);
-            volume.step(claim, now).is_some_and(|step| step.erases() == now.is_active)
-        };
-        volumes
-            .iter()
-            .flat_map(HashMap::values)
-            .filter(has_step)
-            .map(|it| it.name.clone())
-            .collect()
+    fn candidates(&self, erases: bool, times: ClockTimes) -> Vec<String> {
+        self.pick(|volume, has_claim| {
+            let claim = has_claim.then_some(&Value::Null);
+            self.step(volume, claim, erases, times).map(|_| volume.name.clone())
+        })
+    }
+
+    fn step(
+        &self,
+        volume: &VolumeFacts,
+        claim: Option<&Value>,
+        erases: bool,
+        times: ClockTimes,
+    ) -> Option<Value> {
+        let has_uptime = self.clock.elapsed_millis() >= self.expires_from_ms;
+        match erases {
+            true => volume.expiry(claim.is_some(), has_uptime, times),
+            false => volume.protection(claim, &self.settings, times),
+        }
     }
 
     async fn take_step(
         &self,
         api: &KubeApi,
-        [volumes, claims]: [&ServedKind; 2],
         name: &str,
-        now: &StepConditions,
+        erases: bool,
+        times: ClockTimes,
     ) -> Result<(), ApiFailure> {
-        let volume = volumes.read(api, &volumes.object(None, name)).await?;
-        let reference = &volume["spec"]["claimRef"];
-        let claim = claims.object(reference["namespace"].as_str(), text(&reference["name"]));
-        // Unlike a 404, an empty list proves that the PVC is gone.
-        let listed = Lister::new(api, claims, ListSelector::named(&claim)).collect().await?;
-        let claim = listed.iter().find(|it| it["metadata"]["uid"] == reference["uid"]);
-        let step = VolumeState::read(&volume, &self.settings).step(claim, now);
-        // After the wait for the coordinators, the times are too old to set a date from.
-        if let Some(step) = step.filter(|step| step.erases() == now.is_active) {
-            requests::patch(api, &volume, step.patch(&volume)).await?;
-            if step.erases() {
+        let (volume, claim) = requests::read(api, name).await?;
+        if let Some(patch) = self.step(&VolumeFacts::read(&volume), claim.as_ref(), erases, times) {
+            requests::patch(api, &volume, patch, false).await?;
+            if erases {
                 tracing::info!("released a volume in the bin for erasure");
             }
         }

@@ -17,8 +17,8 @@ use crate::objects::json_fields::text;
 use crate::objects::name::ObjectName;
 use crate::restore::plan::KubePlan;
 use crate::restore::rules::{reach, reclaim};
-use crate::restore::volume_plan::{VolumeStep, volume_name};
-use crate::volume_guard::requests::is_in_force;
+use crate::restore::volume_plan::VolumeStep;
+use crate::volume_guard::requests::{self, VOLUME, is_in_force};
 
 /// Makes every volume in reach safe (invariant P2). Lists them again, because some may be new.
 pub(in crate::restore) async fn secure_reach(plan: &KubePlan) -> Result<(), RestoreError> {
@@ -36,7 +36,7 @@ pub(in crate::restore) async fn secure_reach(plan: &KubePlan) -> Result<(), Rest
 
 impl PlanExecutor<'_> {
     async fn secure_all(&self) -> Result<(), StepFailure> {
-        let listed = self.plan.list_volumes().await;
+        let listed = requests::list(&self.plan.observer, VOLUME).await;
         let mut volumes = listed.map_err(|it| step_failure("list the volumes", &it))?;
         volumes.retain(|it| self.plan.precaution_for(it).is_some());
         let patches = Vec::from_iter(volumes.iter().map(|it| self.secure(it)));
@@ -72,10 +72,7 @@ impl PlanExecutor<'_> {
             stream::iter(steps).for_each_concurrent(MAX_CONCURRENT_WRITES, async |step| {
                 let claim =
                     self.wait_until_bound(&step.claim, &step.volume).await.unwrap_or_default();
-                let is_guarded = match self.read(&volume_name(&step.volume)).await {
-                    Ok(volume) => is_in_force(self.api, &volume).await == Ok(true),
-                    Err(_) => false,
-                };
+                let is_guarded = is_in_force(self.api, &step.volume).await == Ok(true);
                 let decide = |live: &Value| {
                     let (mut patch, note) = reclaim::earlier_policy(live, &claim)?;
                     if let Some(marks) = reach::guard_marks(live, Timestamp::now()) {

@@ -7,9 +7,9 @@ use super::assigned_fields;
 use crate::objects::json_fields::text;
 use crate::objects::name::{KindName, ObjectName};
 use crate::objects::normalize::RECLAIM_ANNOTATION;
-use crate::volume_guard::marks::{ERASE_AFTER, erasure_date};
+use crate::volume_guard::marks::{self, ERASE_AFTER, erasure_date};
+pub(crate) use crate::volume_guard::marks::{POLICY, claim_uid};
 
-pub(crate) const POLICY: &str = "persistentVolumeReclaimPolicy";
 /// A UID that no PVC has.
 const NO_UID: &str = "00000000-0000-0000-0000-000000000000";
 
@@ -23,10 +23,6 @@ pub(crate) fn is_retained(volume: &Value) -> bool {
 /// Returns whether a provisioner may be erasing the disk. No patch stops it once it has begun.
 pub(crate) fn is_being_erased(volume: &Value) -> bool {
     volume["status"]["phase"] == "Released" && !is_retained(volume)
-}
-
-pub(crate) fn claim_uid(volume: &Value) -> &str {
-    text(&volume["spec"]["claimRef"]["uid"])
 }
 
 /// Returns the policy that a restore replaced with `Retain`, and the UID of the PVC at that time.
@@ -48,8 +44,7 @@ pub(crate) fn retention(volume: &Value) -> Option<VolumePatch> {
             (policy, format!("its reclaim policy is set from {policy} to Retain, to keep its data"))
         }
     };
-    let annotations = json!({RECLAIM_ANNOTATION: format!("{policy}/{uid}")});
-    Some((json!({"metadata": {"annotations": annotations}, "spec": {POLICY: "Retain"}}), note))
+    Some((marks::retention(policy, uid), note))
 }
 
 /// Returns the other PVC that a volume belongs to, even if that has been deleted.
@@ -112,11 +107,6 @@ pub(crate) fn earlier_policy(volume: &Value, claim: &Value) -> Option<VolumePatc
         json!({"metadata": {"annotations": {RECLAIM_ANNOTATION: null}}, "spec": {POLICY: policy}});
     (stays && is_bound(volume, claim))
         .then(|| (patch, format!("it is bound, and has its reclaim policy {policy} again")))
-}
-
-/// Returns whether the volume has `Retain` instead of a recorded policy.
-pub(crate) fn has_record(volume: &Value) -> bool {
-    replaced_policy(volume).is_some()
 }
 
 /// Like [`earlier_policy`], but also for the PVC that the volume had when it was retained. Only a

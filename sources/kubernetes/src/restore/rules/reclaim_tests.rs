@@ -64,7 +64,7 @@ fn a_user_puts_back_only_for_a_claim_that_stays() {
     let mut disk = volume("Delete");
     assert!(put_back(&volume("Retain"), &claim("1")).is_none(), "a user has retained it");
     let patch = retention(&disk);
-    assert!(apply(&mut disk, patch) && has_record(&disk));
+    assert!(apply(&mut disk, patch) && replaced_policy(&disk).is_some());
     let mut deleted = claim("1");
     deleted["metadata"]["deletionTimestamp"] = "2027-01-01T00:00:00Z".into();
     for claim in [deleted, claim("2"), Value::Null] {
@@ -72,5 +72,5 @@ fn a_user_puts_back_only_for_a_claim_that_stays() {
     }
     let patch = put_back(&disk, &claim("1")).unwrap();
     json_patch::merge(&mut disk, &patch);
-    assert!(disk["spec"][POLICY] == "Delete" && !has_record(&disk));
+    assert!(disk["spec"][POLICY] == "Delete" && disk["metadata"]["annotations"] == json!({}));
 }

@@ -84,7 +84,10 @@ async fn kubernetes_volumes_command_changes_only_what_it_may() {
     assert!(date.duration_since(jiff::Timestamp::now()).as_hours() > 59 * 24, "{kept}");
     cli.json(&words("keep forever --forever")).await;
 
+    let spec = json!({"volumeName": "dated", "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+    server.create(CLAIMS, &json!({"metadata": {"name": "waiting"}, "spec": spec})).await;
     for (line, code, part) in [
+        ("erase --all --yes", Code::Conflict, "a PVC that exists"),
         ("erase held", Code::InvalidArgument, "--yes"),
         ("erase held used --yes", Code::Conflict, "a PVC that exists"),
         ("erase held mine --yes", Code::Conflict, "not in the bin"),
@@ -94,10 +97,13 @@ async fn kubernetes_volumes_command_changes_only_what_it_may() {
     ] {
         cli.run(&words(line)).await.assert_refused(line, code, &[part]);
     }
+    let waiting = format!("{CLAIMS}/waiting");
+    server.delete(&waiting).await;
+    until_true(&waiting, async || !server.has(&waiting).await).await;
     cli.json(&words("erase dated held --dry-run")).await;
     assert_eq!(column(&cli.json(&words("list")).await, "state"), "dated=bin held=held");
 
-    let erased = cli.json(&words("erase dated held --yes")).await;
+    let erased = cli.json(&words("erase --all --yes")).await;
     assert_eq!(column(&erased, "state"), "dated=gone held=gone");
     let put_back = cli.json(&words("put-back")).await;
     assert_eq!(column(&put_back, "reclaim_policy"), "forever=Retain rescued=Retain used=Delete");

@@ -54,22 +54,22 @@ pub(crate) async fn plan(plan: &mut KubePlan, backup: &OpenedBackup, options: &K
     if reach.is_empty() && plan.volumes.endangered.is_empty() && !plan.objects.iter().any(is_new) {
         return;
     }
-    let listed = plan.list_volumes().await;
+    let listed = requests::list(&plan.observer, requests::VOLUME).await;
     let volumes = listed.as_deref().unwrap_or_default();
+    let name = |volume: &Value| text(&volume["metadata"]["name"]).to_owned();
     let keeps_guard = written.iter().chain(&deleted).all(|it| it.name != GUARD_NAME);
     let is_guarded = match volumes.first().filter(|_| keeps_guard) {
-        Some(volume) => requests::is_in_force(&plan.observer, volume).await == Ok(true),
+        Some(volume) => requests::is_in_force(&plan.observer, &name(volume)).await == Ok(true),
         None => false,
     };
     let rules = options.rules.with_built_in();
     let needs_admin = !is_guarded
         && !listed.as_ref().is_ok_and(Vec::is_empty)
         && written.iter().any(|it| rules.is_gitops(&it.kind));
-    let may_patch = !options.is_for_team() && plan.api.may_patch_volumes().await;
+    let may_patch = !options.is_for_team() && requests::may_patch(&plan.api).await;
     let safety = &mut plan.volumes.safety;
     (safety.reach, safety.is_guarded, safety.needs_admin) = (reach, is_guarded, needs_admin);
 
-    let name = |volume: &Value| text(&volume["metadata"]["name"]).to_owned();
     let is_delayed = |it: &&Value| is_guarded && marks::erasure(it) == Some(marks::DELAYED);
     for volume in volumes.iter().filter(is_delayed) {
         plan.volumes.endangered.remove(&name(volume));
