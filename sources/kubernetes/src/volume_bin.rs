@@ -88,26 +88,26 @@ impl VolumePlan {
         let (cluster, server) = (api.name().to_owned(), api.server().to_string());
         let mut plan = Self { cluster, server, dry_run: false, volumes: vec![], api, action, now };
         for volume in &all {
-            let facts = VolumeFacts::read(volume);
-            let claim = claims.get(&facts.claim_uid);
+            let claim = claims.get(marks::claim_uid(volume));
+            let (facts, has_claim) = VolumeFacts::with_claim(volume, claim);
             let is_selected = match names {
                 Some(names) => names.contains(&facts.name),
                 None if action == VolumeAction::PutBack => facts.is_left_retained(),
-                None => facts.is_guarded() && claim.is_none(),
+                None => facts.is_guarded() && !has_claim,
             };
             if is_selected {
                 // A new PVC may be waiting for the volume.
                 let mut waiting = claims.values().filter(|_| action == VolumeAction::Erase);
                 let waiting = waiting.find(|it| it["spec"]["volumeName"] == facts.name);
-                plan.patch(volume, claim.or(waiting))?;
-                plan.volumes.push(plan.view(volume, claim.is_some()));
+                plan.patch(volume, waiting.or(claim))?;
+                plan.volumes.push(plan.view(volume, claim));
             }
         }
         Ok(plan)
     }
 
     fn patch(&self, volume: &Value, claim: Option<&Value>) -> Result<Option<Value>, ApiFailure> {
-        let (facts, has_claim) = (VolumeFacts::read(volume), claim.is_some());
+        let (facts, has_claim) = VolumeFacts::with_claim(volume, claim);
         let patch = match self.action {
             VolumeAction::List => Ok(None),
             VolumeAction::Erase => facts.erase(has_claim),
@@ -117,8 +117,8 @@ impl VolumePlan {
         patch.map_err(|cause| ApiFailure::Conflict(format!("volume {}: {cause}", facts.name)))
     }
 
-    fn view(&self, volume: &Value, has_claim: bool) -> VolumeView {
-        let (facts, spec) = (VolumeFacts::read(volume), &volume["spec"]);
+    fn view(&self, volume: &Value, claim: Option<&Value>) -> VolumeView {
+        let ((facts, has_claim), spec) = (VolumeFacts::with_claim(volume, claim), &volume["spec"]);
         let latest = if facts.label == marks::IMMEDIATE { self.now } else { Timestamp::MAX };
         VolumeView {
             pvc: format!("{}/{}", facts.namespace, text(&spec["claimRef"]["name"])),
@@ -169,7 +169,7 @@ impl VolumePlan {
             };
             match patched {
                 Err(ApiFailure::Conflict(_)) if conflicts < CONFLICTS_MAX => conflicts += 1,
-                patched => return Ok(self.view(&patched?, claim.is_some())),
+                patched => return Ok(self.view(&patched?, claim.as_ref())),
             }
         }
     }

@@ -15,7 +15,7 @@ use crate::objects::quantity;
 pub enum VolumeState {
     /// Its PVC exists.
     Bound,
-    /// Its PVC is gone, and only the admission policy keeps it.
+    /// Its PVC is gone or has another volume, and only the admission policy keeps it.
     Held,
     /// It is retained until its erasure date.
     Bin,
@@ -41,7 +41,9 @@ pub(crate) struct VolumeFacts {
     pub(super) phase: String,
     pub(super) class: String,
     pub(super) bytes: u64,
-    pub(super) is_terminating: bool,
+    is_terminating: bool,
+    /// Whether its PVC is bound to another volume.
+    is_displaced: bool,
     /// `None` if the volume gets the whole delay.
     created: Option<Timestamp>,
 }
@@ -64,11 +66,31 @@ impl VolumeFacts {
             class: text(&spec["storageClassName"]).to_owned(),
             bytes: quantity::bytes(text(&spec["capacity"]["storage"])).unwrap_or(0.0) as u64,
             is_terminating: !metadata["deletionTimestamp"].is_null(),
+            is_displaced: false,
             created: created.filter(|_| annotations[FULL_DELAY].is_null()),
         }
     }
 
-    /// `has_claim` says whether the PVC with the UID in `claimRef` exists.
+    /// Also returns whether the PVC with the UID in `claimRef` exists, and has no other volume.
+    pub(crate) fn with_claim(volume: &Value, claim: Option<&Value>) -> (Self, bool) {
+        let mut facts = Self::read(volume);
+        let has_claim = facts.note_claim(claim.map(|it| text(&it["spec"]["volumeName"])));
+        (facts, has_claim)
+    }
+
+    /// Like [`Self::with_claim`], for the PVC's `volumeName`.
+    pub(super) fn note_claim(&mut self, volume_name: Option<&str>) -> bool {
+        self.is_displaced = volume_name.is_some_and(|it| !it.is_empty() && it != self.name);
+        volume_name.is_some() && !self.is_displaced
+    }
+
+    /// With `Retain`, a terminating PV would vanish and leak its disk, and Kubernetes would offer a
+    /// displaced one to other PVCs.
+    pub(super) fn must_stay_held(&self) -> bool {
+        self.is_terminating || self.is_displaced
+    }
+
+    /// `has_claim` is the result of [`Self::with_claim`].
     pub(crate) fn state(&self, has_claim: bool) -> VolumeState {
         match &*self.policy {
             _ if self.claim_uid.is_empty() => VolumeState::Retained,

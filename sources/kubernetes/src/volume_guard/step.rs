@@ -31,7 +31,7 @@ pub(super) type ClockTimes = [Timestamp; 2];
 
 impl VolumeFacts {
     /// Returns the agent's patch that labels the volume, moves it into the bin, or removes an
-    /// outdated date. `claim` is the PVC with the UID in `claimRef`, if it exists.
+    /// outdated date. `claim` is its PVC, unless that is gone or has another volume.
     pub(super) fn protection(
         &self,
         claim: Option<&Value>,
@@ -50,10 +50,10 @@ impl VolumeFacts {
         });
         match self.state(claim.is_some()) {
             Bound if self.date_mark.is_some() => Some(self.dated(None)),
-            Held if self.policy != "Delete" || is_unreadable && !self.is_terminating => {
+            Held if self.policy != "Delete" || is_unreadable && !self.must_stay_held() => {
                 Some(marks::retention(&self.policy, &self.claim_uid))
             }
-            Held if self.is_terminating && (is_unreadable || self.date.is_some()) => None,
+            Held if self.must_stay_held() && (is_unreadable || self.date.is_some()) => None,
             Held => Some(self.binned(self.date.max(Some(self.date_from(agent.max(server)))))),
             _ => None,
         }
@@ -70,7 +70,7 @@ impl VolumeFacts {
         let is_due = self.label == IMMEDIATE || has_passed && ["", DELAYED].contains(&&*self.label);
         let is_ready = match self.state(has_claim) {
             Bin => self.phase == "Released",
-            Held => self.is_terminating && self.policy == "Delete",
+            Held => self.must_stay_held() && self.policy == "Delete",
             _ => false,
         };
         (is_due && is_ready).then(|| self.erasure())
@@ -101,9 +101,9 @@ impl VolumeFacts {
             Bound => Err(IN_USE),
             Retained => Err(NOT_IN_BIN),
             Erasing | Gone => Err("Kubernetes is already erasing it"),
-            Held if self.is_terminating && date.is_none() => {
-                Err("its PV is terminating, so it needs an erasure date")
-            }
+            Held if self.must_stay_held() && date.is_none() => Err(
+                "its PV is terminating, or its PVC has another volume, so it needs an erasure date",
+            ),
             Held | Bin => Ok(patch),
         }
     }
@@ -115,8 +115,7 @@ impl VolumeFacts {
 
     fn binned(&self, date: Option<Timestamp>) -> Value {
         let mut patch = self.dated(date);
-        // With `Retain`, a terminating PV would vanish, and leak its disk.
-        if self.policy != "Retain" && !self.is_terminating {
+        if self.policy != "Retain" && !self.must_stay_held() {
             json_patch::merge(&mut patch, &marks::retention(&self.policy, &self.claim_uid));
         }
         patch

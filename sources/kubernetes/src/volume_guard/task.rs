@@ -48,7 +48,8 @@ pub(super) struct VolumeTask {
     /// The monotonic time from which volumes may expire.
     pub(super) expires_from_ms: u64,
     pub(super) volumes: WatchCache<VolumeFacts>,
-    pub(super) claims: WatchCache<()>,
+    /// The `volumeName` of each PVC.
+    pub(super) claims: WatchCache<String>,
     /// The duties that were tried, each with the reason if it keeps failing.
     pub(super) duties: Mutex<BTreeMap<&'static str, Option<&'static str>>>,
     /// Number of volumes that bypassed the guard, and have not been reported.
@@ -68,10 +69,11 @@ fn reason(failure: ApiFailure) -> Option<&'static str> {
 impl VolumeTask {
     /// Collects from the watched volumes. `pick` also gets whether a volume seems to have its PVC.
     pub(super) fn pick<T>(&self, pick: impl Fn(&VolumeFacts, bool) -> Option<T>) -> Vec<T> {
-        let (volumes, claims) = (lock(&self.volumes), lock(&self.claims));
-        let picked = volumes.iter().flat_map(HashMap::values).filter_map(|volume| {
-            let has_claim = claims.as_ref().map(|it| it.contains_key(&volume.claim_uid));
-            pick(volume, has_claim.unwrap_or(!volume.is_released()))
+        let (mut volumes, claims) = (lock(&self.volumes), lock(&self.claims));
+        let picked = volumes.iter_mut().flat_map(HashMap::values_mut).filter_map(|volume| {
+            let claim = claims.as_ref().map(|it| it.get(&volume.claim_uid).map(String::as_str));
+            let has_claim = claim.map(|it| volume.note_claim(it));
+            pick(&*volume, has_claim.unwrap_or(!volume.is_released()))
         });
         picked.collect()
     }
@@ -113,7 +115,8 @@ impl VolumeTask {
             while !self.is_needed() {
                 sleep(POLL_INTERVAL).await;
             }
-            self.follow(&api, ("watch PVCs", CLAIM), &self.claims, &|_, _| ()).await
+            let read = |it: &Value, _: Option<&String>| text(&it["spec"]["volumeName"]).to_owned();
+            self.follow(&api, ("watch PVCs", CLAIM), &self.claims, &read).await
         };
         tokio::select! {
             result = self.follow(&api, ("watch PVs", VOLUME), &self.volumes, &read) => result,
@@ -242,7 +245,9 @@ impl VolumeTask {
         times: ClockTimes,
     ) -> Result<(), ApiFailure> {
         let (volume, claim) = requests::read(api, name).await?;
-        if let Some(patch) = self.step(&VolumeFacts::read(&volume), claim.as_ref(), erases, times) {
+        let (facts, has_claim) = VolumeFacts::with_claim(&volume, claim.as_ref());
+        if let Some(patch) = self.step(&facts, claim.as_ref().filter(|_| has_claim), erases, times)
+        {
             requests::patch(api, &volume, patch, false).await?;
             if erases {
                 tracing::info!("released a volume in the bin for erasure");

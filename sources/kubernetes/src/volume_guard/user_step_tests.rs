@@ -102,3 +102,19 @@ fn the_date_of_a_loss_is_never_too_late() {
         assert_eq!(kept_until(due, 1), None);
     }
 }
+
+#[test]
+fn volume_whose_claim_has_another_stays_held_until_its_date() {
+    let read = |volume: &Value, name: &str| {
+        VolumeFacts::with_claim(volume, Some(&json!({"spec": {"volumeName": name}})))
+    };
+    assert!(read(&held(), "disk").1 && read(&held(), "").1);
+    let (facts, has_claim) = read(&held(), "other");
+    assert!(facts.keep(has_claim, day(10), None).is_err());
+    let dated = patched(held(), facts.keep(has_claim, day(10), Some(days(1))).unwrap());
+    let (facts, has_claim) = read(&dated, "other");
+    assert_eq!((facts.state(has_claim), facts.date), (Held, Some(day(17))));
+    assert_eq!(facts.expiry(has_claim, true, [day(16); 2]), None);
+    let due = patched(dated, facts.expiry(has_claim, true, [day(17); 2]).unwrap());
+    assert_eq!(read(&due, "other").0.state(false), Erasing);
+}
