@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use tests::KubeServer;
 use tests::wait::until;
 
+use crate::advice::kubernetes::terminal;
 use crate::kubernetes::backup::start_cluster;
 use crate::kubernetes::restore::{note, outcome, restore};
 
@@ -128,4 +129,20 @@ async fn kubernetes_the_volume_of_skipped_pvc_is_skipped() {
     let name = "core/PersistentVolume/scratch";
     let report = restore(&agent, &server, &["--include", name]).await.success().json();
     assert_eq!(outcome(&report, name), "created");
+}
+
+#[tests::second_tier]
+async fn kubernetes_held_volume_is_not_restored_as_reserved() {
+    let test = "kubernetes_held_volume_is_not_restored_as_reserved";
+    let Some((_fleet, server, agent)) = start_cluster(test, "").await else { return };
+    for name in ["held", "reserved"] {
+        server.create(VOLUMES, &volume(name, name, "Retain")).await;
+    }
+    let script = r#"merge '{status: {phase: Bound}}' pv held --subresource status; backup
+        for name in held reserved; do merge '{metadata: {finalizers: null}}' pv $name; done
+        kubectl delete pv --all; restore --kind pv"#;
+    let report = terminal(&agent, &server, "shop").script(script).await;
+    assert!(report.contains("no PVC in the backup uses them: held"), "{report}");
+    assert!(!server.has(&format!("{VOLUMES}/held")).await);
+    assert!(server.has(&format!("{VOLUMES}/reserved")).await);
 }

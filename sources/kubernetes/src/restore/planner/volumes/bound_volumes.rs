@@ -19,7 +19,7 @@ use crate::restore::apply::compare::ObjectObservation;
 use crate::restore::plan::{ActionGround, KubePlan, PlannedObject, join_names};
 use crate::restore::rules::decide::{self, LiveObjectState};
 use crate::restore::rules::{order, reclaim, volume};
-use crate::restore::{KubeOptions, KubeRestoreError};
+use crate::restore::{KubeOptions, KubeRestoreError, prune};
 use crate::volume_guard::marks::ERASE_AFTER;
 
 const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
@@ -149,6 +149,7 @@ pub(crate) fn skip_released(
     is_same_cluster: bool,
 ) -> Vec<String> {
     let has_guard = backup.manifest().items.iter().any(|it| it.key.path == GUARD_POLICY);
+    let scopes = prune::source_scopes(backup, options);
     let (mut released, mut adopted) = (Vec::new(), Vec::new());
     for volume in objects.iter_mut().filter(|_| !backup.is_safety_file()) {
         let Some(claim) = next_claim(volume, options) else { continue };
@@ -159,7 +160,11 @@ pub(crate) fn skip_released(
         let is_wanted = match backed_up.get(&claim).and_then(|it| it["spec"]["volumeName"].as_str())
         {
             Some(used) => used == name,
-            None => is_created && matches!(phase, Some("Pending" | "Available" | "Bound")),
+            // The volume guard keeps a volume `Bound` after its PVC is gone.
+            None if phase == Some("Bound") => {
+                is_created && !scopes.values().any(|it| it.would_have(&claim))
+            }
+            None => is_created && matches!(phase, Some("Pending" | "Available")),
         };
         if !is_wanted && !volume.is_explicitly_selected(&options.choice.include) {
             volume.skip(ActionGround::Exclusion, RELEASED_REASON);
