@@ -182,6 +182,8 @@ impl KubeServer {
             format!("--service-account-private-key-file={}", key.display()),
             // The default interval for binding PVCs is 15 seconds.
             "--pvclaimbinder-sync-period=1s".to_owned(),
+            // This serves only the StorageClasses whose provisioner is `kubernetes.io/host-path`.
+            "--enable-hostpath-provisioner".to_owned(),
         ]);
         let log = self.path("controllers.log");
         self.controllers = Some(Process::start("controllers", &mut command, &log));

@@ -6,7 +6,7 @@ use tests::wait::until_true;
 use tests::{Cli, KubeServer};
 
 use super::super::dump::{elements, text};
-use super::guard_policy::install_guard;
+use super::guard_policy::{install_guard, require_helm};
 use crate::kubernetes::shell::assert_mentions;
 
 const VOLUMES: &str = "/api/v1/persistentvolumes";
@@ -43,6 +43,7 @@ fn column(result: &Value, field: &str) -> String {
 async fn kubernetes_volumes_command_changes_only_what_it_may() {
     let directory = tempfile::tempdir().unwrap();
     let test = "kubernetes_volumes_command_changes_only_what_it_may";
+    let Some(()) = require_helm(test) else { return };
     let Some(mut server) = KubeServer::start(test, directory.path()).await else { return };
     server.create("/api/v1/namespaces", &json!({"metadata": {"name": "shop"}})).await;
     let all = [

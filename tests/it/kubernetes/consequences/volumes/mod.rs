@@ -3,6 +3,9 @@
 
 mod bin;
 mod flux;
+mod guard_agent;
+pub(crate) mod guard_policy;
+mod guarded_cluster;
 mod guards;
 mod random;
 mod reattach;
