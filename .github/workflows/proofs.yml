@@ -43,6 +43,8 @@ jobs:
           script: |
             tests/peers/install
             [ ${{ matrix.part }} != macos ] || tests/peers/install macos
+            [ ${{ matrix.part }} != gitops ] || tests/peers/install flux
+            [ ${{ matrix.part }} != csi ] || tests/peers/install csi
             export CARGO_PROFILE_RELEASE_DEBUG_ASSERTIONS=true CARGO_PROFILE_RELEASE_OVERFLOW_CHECKS=true
             tests/prove ${{ matrix.part }}
             # The CI workflow omits the long tests, and those that need the released binary.

@@ -19,6 +19,12 @@ flux_controllers=(source-controller@v1.10.3 kustomize-controller@v1.10.3 helm-co
 # shellcheck disable=SC2034 # used by both scripts
 flux=$tools/flux-$(digest <<<"${flux_controllers[*]}")
 
+# Each entry is PROGRAM:MODULE@VERSION. The registrar's releases are not valid Go modules, so this names a commit.
+csi_programs=(hostpathplugin:csi-driver-host-path@v1.19.0 csi-provisioner:external-provisioner/v6@v6.4.1
+    csi-node-driver-registrar:node-driver-registrar@v1.3.1-0.20261123145223-94d9281501c9)
+# shellcheck disable=SC2034 # used by both scripts
+csi=$tools/csi-$(digest <<<"${csi_programs[*]}")
+
 # Prints the path of a program that `install` builds. It changes with the program's inputs.
 built_path() {
     case $1 in

@@ -7,6 +7,7 @@ mod agent;
 mod bucket;
 mod cluster;
 mod cluster_lost;
+mod csi;
 mod external;
 mod fleet;
 mod gitops;

@@ -7,7 +7,7 @@ use crate::fleet::{items, text};
 use crate::scenario::Scenario;
 
 /// What Git has. The database refuses its files if the password differs from the one in them.
-const MANIFESTS: &str = r#"
+pub(crate) const MANIFESTS: &str = r#"
 {apiVersion: v1, kind: Secret, metadata: {name: db}, stringData: {password: PASSWORD}}
 ---
 {apiVersion: v1, kind: ConfigMap, metadata: {name: db}, data: {tuning: none}}
@@ -37,9 +37,10 @@ spec:
         volumeMounts: [{name: data, mountPath: /data}]
 "#;
 
-const SYNC: &str = "kubectl label namespace shop pod-security.kubernetes.io/enforce-
+pub(crate) const SYNC: &str = "kubectl label namespace shop pod-security.kubernetes.io/enforce-
     { echo ---; sed s/PASSWORD/p$RANDOM$RANDOM/ git.yaml; } | kubectl -n shop apply -f -; kubectl -n shop rollout status sts/db";
-const ROWS: &str =
+pub(crate) const INSERT: &str = "for pod in db-0 db-1; do kubectl -n shop exec $pod -- sh -c \"echo order-$pod > /data/rows\"; done";
+pub(crate) const ROWS: &str =
     "for pod in db-0 db-1; do kubectl -n shop exec $pod -- cat /data/rows; done | xargs";
 
 /// Returns the first command that a failed restore recommends.
@@ -71,7 +72,7 @@ fn database_gets_its_rows_back_after_git_recreated_it() {
     scenario.create_namespace("shop");
     scenario.write("git.yaml", MANIFESTS.replace("IMAGE", scenario.cluster().pause_image()));
     scenario.run(SYNC);
-    scenario.run("for pod in db-0 db-1; do kubectl -n shop exec $pod -- sh -c \"echo order-$pod > /data/rows\"; done");
+    scenario.run(INSERT);
     scenario.protect_cluster("");
     scenario.save_cluster_key();
 

@@ -319,3 +319,44 @@ fn kustomization_reports_the_result_of_a_request() {
     let current = "kubectl -n shop get secret db -o jsonpath={.data.password} | base64 -d";
     assert_eq!(scenario.run(current), "newer");
 }
+
+/// Creates two volumes that the controller manager can erase, and adds their PVCs to Git.
+const CREATE_VOLUMES: &str = r#"
+disks=$(dirname "$(kubectl get pv volume-01 -o jsonpath={.spec.local.path})")
+for name in uploads cache; do
+    mkdir "$disks/$name"; echo rows >"$disks/$name/rows"; ln -s "$disks/$name" ../$name
+    shared="storageClassName: disks, accessModes: [ReadWriteOnce]"
+    kubectl create -f - <<<"---
+{apiVersion: v1, kind: PersistentVolume, metadata: {name: $name}, spec: {$shared, capacity: {storage: 1Gi},
+  persistentVolumeReclaimPolicy: Delete, hostPath: {path: $disks/$name}}}"
+    printf '%s\n' 'apiVersion: v1' 'kind: PersistentVolumeClaim' "metadata: {name: $name}" \
+        "spec: {$shared, volumeName: $name, resources: {requests: {storage: 1Gi}}}" >shop/$name.yaml
+done
+kubectl label pv cache strongroom.internal/erasure=immediate"#;
+
+#[test]
+#[ignore = "needs Flux; see docs/proof.md"]
+fn pruning_everything_leaves_the_guard_and_its_volumes() {
+    let Some(scenario) = Scenario::start() else { return };
+    let Some(_servers) = install(&scenario) else { return };
+    commit(&scenario, CREATE_VOLUMES);
+    await_flux(&scenario);
+    scenario.until_output("kubectl get pv -l strongroom.internal/erasure=delayed", "uploads");
+
+    // In the worst order, Helm has uninstalled the agent before the first PVC is deleted.
+    commit(&scenario, "rm cluster/strongroom.yaml");
+    let releases = "kubectl get helmreleases -A --field-selector metadata.namespace!=shop";
+    scenario.until_json(releases, |it| items(&it["items"]).is_empty());
+    scenario
+        .until_json("kubectl -n strongroom-agent get pods", |it| items(&it["items"]).is_empty());
+    commit(&scenario, "rm cluster/tenants.yaml cluster/restores.yaml");
+    scenario
+        .run("kubectl wait --for delete namespace/{shop,strongroom,strongroom-agent} --timeout 8m");
+
+    // The unguarded volume shows that Kubernetes would have erased the other.
+    scenario.run("kubectl wait --for delete pv/cache --timeout 2m; [ ! -e cache/rows ]");
+    assert_eq!(scenario.run("cat uploads/rows"), "rows");
+    let listed = scenario.json("strongroom volumes list");
+    let states = items(&listed["volumes"]).iter().map(|it| [text(&it["name"]), text(&it["state"])]);
+    assert_eq!(Vec::from_iter(states), [["uploads", "held"]]);
+}

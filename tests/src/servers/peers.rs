@@ -102,6 +102,11 @@ pub fn flux() -> Result<PathBuf, String> {
     find("flux", "flux").map(PathBuf::from)
 }
 
+/// Returns the directory with the CSI host-path driver and its sidecars.
+pub fn csi() -> Result<PathBuf, String> {
+    find("csi", "csi").map(PathBuf::from)
+}
+
 /// Returns a `PATH` with the programs of the pod tests, including the Helm that `STRONGROOM_HELM`
 /// selects.
 pub fn pods_path() -> Result<String, String> {
