@@ -186,18 +186,22 @@ pub async fn erasure_notice(source: &SourceConfig, namespaces: &[String]) -> Opt
         let (volumes, claims) = list_all(&api).await.ok()?;
         let mut kept = Vec::from_iter(volumes.iter().map(VolumeFacts::read));
         kept.retain(|it| namespaces.contains(&it.namespace) && it.kept_until(now).is_some());
-        // The date also holds for the PVCs that the deletion has not reached yet.
-        let date = kept.iter().filter_map(|it| it.kept_until(now)).min()?;
-        let is_terminating = |claim: &Value| !claim["metadata"]["deletionTimestamp"].is_null();
-        kept.retain(|it| claims.get(&it.claim_uid).is_none_or(is_terminating));
+        // A loss is often reported before the deletion of a namespace has reached its PVCs.
+        let is_terminating = |object: &Value| !object["metadata"]["deletionTimestamp"].is_null();
+        let mut ending = requests::list(&api, "Namespace").await.unwrap_or_default();
+        ending.retain(is_terminating);
+        kept.retain(|it| {
+            claims.get(&it.claim_uid).is_none_or(is_terminating)
+                || ending.iter().any(|namespace| namespace["metadata"]["name"] == *it.namespace)
+        });
+        let date = kept.iter().filter_map(|it| it.kept_until(now)).min()?.max(now);
         let held = kept.iter().find(|it| it.state(false) == VolumeState::Held);
         if let Some(volume) = held {
             requests::is_in_force(&api, &volume.name).await.ok()?.then_some(())?;
         }
         let volumes = count(kept.len() as u64, "deleted volume");
         let date = date.strftime("%Y-%m-%d %H:%M UTC");
-        (!kept.is_empty())
-            .then(|| format!("the volume guard keeps the data of {volumes} until at least {date}"))
+        Some(format!("the volume guard keeps the data of {volumes} until at least {date}"))
     };
     tokio::time::timeout(NOTICE_TIMEOUT, notice).await.ok()?
 }

@@ -16,7 +16,7 @@ pub(crate) const CLAIM: &str = "PersistentVolumeClaim";
 /// The message with which the policy refuses [`PROBE`].
 const IN_FORCE: &str = "the volume guard is in force";
 
-/// Describes [`VOLUME`] or [`CLAIM`], which every server has.
+/// Describes [`VOLUME`], [`CLAIM`] or `Namespace`, which every server has.
 pub(super) fn served(kind: &str) -> ServedKind {
     ServedKind {
         name: KindName::new("", kind),

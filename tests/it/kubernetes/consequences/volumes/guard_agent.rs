@@ -253,14 +253,14 @@ async fn kubernetes_restore_that_loses_to_an_expiry_fails() {
     cluster.agent.backup().await;
     let volume = cluster.script("k delete pvc data >&2; released data; pv data").await;
 
-    // The volume is erased between the restore's read and its patch. The probe comes first.
+    // The volume is erased between the restore's read and its patch.
     let (proxy, resume) = (KubeProxy::start(&cluster.server).await, Arc::new(Notify::new()));
-    let patch = ["PATCH", volume.as_str()];
-    proxy.add_after(1, &patch, 1, KubeProxyFault::Held(resume.clone()));
+    let patch = ["PATCH", volume.as_str(), "?&fieldManager"];
+    proxy.add_after(0, &patch, 1, KubeProxyFault::Held(resume.clone()));
     let terminal = cluster.terminal();
     let restore = format!("restore --backup 1 -n $NS --kubeconfig {:?}", proxy.kubeconfig());
     let erase = async {
-        until_true("the patch is held", async || proxy.seen(&patch).len() > 1).await;
+        until_true("the patch is held", async || !proxy.seen(&patch).is_empty()).await;
         cluster.script("label immediate data").await;
         cluster.assert_erased("data").await;
         resume.notify_one();
