@@ -37,14 +37,14 @@ struct VolumeSelection {
     /// Names of the PersistentVolumes
     #[arg(value_name = "PV", required_unless_present = "all")]
     volumes: Vec<String>,
-    /// Select every volume that `volumes list` shows
+    /// Select every volume that is in the bin or held
     #[arg(long, conflicts_with = "volumes")]
     all: bool,
 }
 
 #[derive(Debug, Subcommand)]
 enum VolumesCommand {
-    /// List the volumes in the bin, and those that no agent has moved there yet
+    /// List the volumes without a PVC that the guard or a restore has kept
     #[command(after_help = "Examples:
   # Show each volume's former PVC, size and erasure date
   strongroom volumes list --context harbour")]

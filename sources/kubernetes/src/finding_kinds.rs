@@ -20,8 +20,8 @@ proto_types::finding_kinds! {
     /// erase its volume at once.
     VOLUME_GUARD_NOT_IN_FORCE = "volume-guard-not-in-force", Critical, ByItself,
         "check that the ValidatingAdmissionPolicy strongroom-volume-guard and its binding exist. \
-         Upgrading the agent's Helm release restores them, and the agent's permissions; see \
-         docs/volumes.md";
+         To restore them and the agent's permissions, upgrade its Helm release, or repeat the \
+         steps in docs/volumes.md";
     /// Kubernetes released a volume for erasure although it was labeled `delayed`. The volume
     /// guard's policy was not in force at that time, and the data is probably lost.
     VOLUME_GUARD_BYPASSED = "volume-guard-bypassed", Critical, ByPerson,
@@ -31,9 +31,8 @@ proto_types::finding_kinds! {
     /// unprotected, and the volumes of deleted PVCs keep using storage. This also happens if you
     /// turn the volume guard off and remove its permissions while volumes are still labeled.
     VOLUME_GUARD_STALLED = "volume-guard-stalled", Warning, ByItself,
-        "grant the permissions that `strongroom agent rbac` prints with volume_guard = true, and \
-         check whether an admission webhook rejects changes to PVs. To finish turning the guard \
-         off, see docs/volumes.md";
+        "check that the agent may list and patch PVs, and that no admission webhook rejects its \
+         changes. To finish turning the guard off, see docs/volumes.md";
     /// A resource kind that was in the previous backup is no longer backed up. An entry in
     /// `exclude` in `agent.toml` can name a namespace or a kind. An entry that matches no
     /// namespace is treated as a kind. For example, once the namespace `ingress` is deleted, the
@@ -131,8 +130,8 @@ proto_types::finding_kinds! {
     /// The volume guard's bin holds the volumes of deleted PVCs. They use storage until their
     /// erasure dates, and a restore can reattach them until then.
     VOLUME_BIN = "volume-bin", Info, ByItself,
-        "no action is needed. `strongroom volumes list` shows each volume's former PVC and \
-         erasure date";
+        "restore any PVC that you still need before its erasure date, which `strongroom volumes \
+         list` shows";
     /// A restore set the reclaim policy of bound volumes to `Retain`, to protect their data. If
     /// their PVCs are deleted, their disks are never erased.
     VOLUMES_RETAINED = "volumes-retained", Info, ByItself,
@@ -140,5 +139,5 @@ proto_types::finding_kinds! {
     /// The volume guard is off, and the cluster has volumes that Kubernetes erases with their
     /// PVCs. Backups do not contain the data in volumes.
     VOLUMES_UNGUARDED = "volumes-unguarded", Info, ByItself,
-        "set volumeGuard.enabled in the agent's Helm chart; see docs/volumes.md";
+        "set volumeGuard.enabled in the agent's Helm chart. Without the chart, see docs/volumes.md";
 }

@@ -109,6 +109,7 @@ pub(crate) fn comparison(item: &Item) -> Option<Comparison> {
     if item.kind != ItemKind::Object
         || name.starts_with(HELM_RELEASE.as_bytes())
         || is_omitted_path(path)
+        || crate::objects::terminating::awaits_erasure(item)
         || TRANSIENT.iter().any(|prefix| path.starts_with(prefix.as_bytes()))
     {
         None
@@ -354,6 +355,20 @@ mod tests {
         let of_coordinator =
             json!({"metadata": metadata, "spec": {"volumeName": "new"}}).to_string();
         assert_eq!(compare_claims(&old, of_coordinator.as_bytes()), None);
+    }
+
+    #[test]
+    fn erasure_of_a_released_volume_is_no_loss() {
+        let counts = |(phase, policy): (&str, &str)| {
+            let spec = json!({"persistentVolumeReclaimPolicy": policy});
+            let stored = normalize::encode(&json!({"spec": spec, "status": {"phase": phase}}));
+            let path = "core/PersistentVolume/disk";
+            let mut item = backup::testing::item("k", path, ItemKind::Object, 1);
+            item.xattrs.extend(crate::objects::terminating::erasure_marker(&stored));
+            comparison(&item).is_some()
+        };
+        let states = [("Released", "Delete"), ("Released", "Retain"), ("Bound", "Delete")];
+        assert_eq!(states.map(counts), [false, true, true]);
     }
 
     #[test]

@@ -93,7 +93,10 @@ impl VolumePlan {
             let is_selected = match names {
                 Some(names) => names.contains(&facts.name),
                 None if action == VolumeAction::PutBack => facts.is_left_retained(),
-                None => facts.is_guarded() && !has_claim,
+                None if has_claim => false,
+                None => {
+                    facts.is_guarded() || action == VolumeAction::List && facts.is_left_retained()
+                }
             };
             if is_selected {
                 // A new PVC may be waiting for the volume.

@@ -597,14 +597,17 @@ impl<'a> History<'a> {
                           take another backup, and repeat this command"
                 .to_owned();
         // A restore of the newest backup would also revert every other change, so it is only previewed.
-        if let Some(newest) =
-            self.timeline.backups.first().filter(|_| has_cluster(&self.context.request.targets))
-        {
-            let preview = self.context.backup_command(&newest.info.id().to_string()).previewed();
+        let request = &self.context.request;
+        let newest = self.timeline.backups.first().filter(|_| has_cluster(&request.targets));
+        if let Some(newest) = newest {
+            let mut preview = self.context.backup_command(&newest.info.id().to_string());
+            if request.is_target_implied {
+                preview = preview.with_switch("--to-kubernetes");
+            }
             remedy += &format!(
-                ". If PVCs are being deleted, first preview the newest backup for the command that keeps \
-                 their volumes:\n    {}",
-                plain(&preview.to_string())
+                ". If the agent is down, or PVCs are still being deleted, preview the newest backup's \
+                 Kubernetes objects instead:\n    {}",
+                plain(&preview.previewed().to_string())
             );
         }
         let is_unread = |backup: &backup::timeline::BackupMetadata| {

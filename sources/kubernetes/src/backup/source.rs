@@ -440,7 +440,8 @@ fn reader<'a>(
         return Err(ReadError::Unreadable(ErrorKind::InvalidData));
     }
     let field_managers = content.field_managers();
-    let xattrs = terminating::marker(&content.bytes).into_iter().collect();
+    let markers = [terminating::erasure_marker, terminating::marker];
+    let xattrs = markers.iter().filter_map(|it| it(&content.bytes)).collect();
     let metadata = EntryMetadata { field_managers, xattrs, ..EntryMetadata::of(version) };
     Ok(Box::new(HeldBytes::new(content.bytes, metadata)))
 }

@@ -8,9 +8,11 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::name::{KindName, ObjectName};
+use crate::volume_guard::marks::POLICY;
 
 const DELETION_TIMESTAMP: &str = "deletionTimestamp";
 const MARKER: &[u8] = b"user.strongroom.terminating";
+const ERASURE_MARKER: &[u8] = b"user.strongroom.erasing";
 /// The finalizer that makes a deleted owner leave its dependents in place.
 const ORPHAN_FINALIZER: &str = "orphan";
 
@@ -47,6 +49,19 @@ pub(crate) fn marker(object: &[u8]) -> Option<Xattr> {
 /// Returns whether the manifest marks an object as terminating. Older agents mark none.
 pub fn is_marked(item: &Item) -> bool {
     item.xattrs.iter().any(|attribute| attribute.name == MARKER)
+}
+
+/// Returns the attribute that marks a stored PV as waiting for its erasure, for example in the bin.
+pub(crate) fn erasure_marker(object: &[u8]) -> Option<Xattr> {
+    str::from_utf8(object).ok().filter(|text| text.contains(r#""phase":"Released""#))?;
+    let object: Value = backup::json::parse(object).ok()?;
+    (object["status"]["phase"] == "Released" && object["spec"][POLICY] == "Delete")
+        .then(|| Xattr { name: ERASURE_MARKER.to_vec(), value: Vec::new() })
+}
+
+/// Returns whether a PV was due to disappear. The loss was that of its PVC, up to a week earlier.
+pub(crate) fn awaits_erasure(item: &Item) -> bool {
+    item.xattrs.iter().any(|attribute| attribute.name == ERASURE_MARKER)
 }
 
 /// An object in a backup.

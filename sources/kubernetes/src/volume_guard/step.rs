@@ -10,7 +10,8 @@ use super::state::VolumeState::{Bin, Bound, Erasing, Gone, Held, Retained};
 use crate::objects::json_fields::controller;
 
 const IN_USE: &str = "it belongs to a PVC that exists";
-const NOT_IN_BIN: &str = "it is not in the bin, because it has no erasure date";
+const NOT_IN_BIN: &str =
+    "it is not in the bin. Kubernetes erases it only if you set its reclaim policy to Delete";
 
 /// The guard's settings from `agent.toml`.
 pub(super) struct VolumeGuardSettings {

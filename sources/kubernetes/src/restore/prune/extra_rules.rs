@@ -79,12 +79,7 @@ impl SourceScope {
 
     /// Returns whether the backup would have an object with this name, had it existed.
     pub(crate) fn would_have(&self, name: &ObjectName) -> bool {
-        self.is_complete
-            && self.list_only.is_none()
-            && self.recorded.labels.is_empty()
-            && !self.recorded.is_unlisted(&name.kind)
-            && self.policy.lists(&name.kind)
-            && self.policy.selects(name, &Value::Null)
+        self.is_complete && self.catalog.would_select(name)
     }
 
     /// Returns whether an object was certainly created before the backup.

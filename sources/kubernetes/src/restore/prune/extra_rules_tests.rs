@@ -280,6 +280,7 @@ fn kubernetes_helm_records_go_only_with_a_whole_new_release() {
 fn only_a_complete_selection_proves_that_an_object_was_absent() {
     let would_have = |selection: Option<RecordedSelection>, is_complete: bool| {
         let mut catalog = KindCatalog::default();
+        catalog.add_kind_of(name("core/Namespace/shop"));
         if let Some(selection) = selection {
             catalog.set_selection(selection);
         }

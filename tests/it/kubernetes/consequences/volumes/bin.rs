@@ -102,7 +102,8 @@ async fn kubernetes_volumes_command_changes_only_what_it_may() {
     server.delete(&waiting).await;
     until_true(&waiting, async || !server.has(&waiting).await).await;
     cli.json(&words("erase dated held --dry-run")).await;
-    assert_eq!(column(&cli.json(&words("list")).await, "state"), "dated=bin held=held");
+    let states = column(&cli.json(&words("list")).await, "state");
+    assert_eq!(states, "dated=bin forever=retained held=held rescued=retained");
 
     let erased = cli.json(&words("erase --all --yes")).await;
     assert_eq!(column(&erased, "state"), "dated=gone held=gone");

@@ -15,6 +15,7 @@ use tokio::sync::Notify;
 use super::super::dump::{elements, text};
 use super::guard_policy::install_guard;
 use super::guarded_cluster::GuardedCluster;
+use crate::advice::driver::{World, recommended};
 use crate::kubernetes::shell::assert_mentions;
 
 const VOLUMES: &str = "/api/v1/persistentvolumes";
@@ -211,6 +212,10 @@ async fn documented_teardown_leaves_no_disk(cluster: &mut GuardedCluster) {
     cluster.assert_erased("drafts swapped down-bin down-held").await;
     cluster.script("k delete sts db; k delete pvc --all; kubectl -n wiki delete pvc --all").await;
     cluster.assert_erased("single ending data-db-0 data-db-1 pages down-bound").await;
+    assert_eq!(cluster.script("field inbox spec.persistentVolumeReclaimPolicy").await, "Delete");
+    let retain = r#"merge "{spec: {persistentVolumeReclaimPolicy: Retain}, metadata: {annotations:
+        {strongroom.internal/reclaim-policy: Delete/$(field inbox spec.claimRef.uid)}}}" pv $(pv inbox)"#;
+    cluster.script(retain).await;
     // Kubernetes keeps the others without the guard too.
     let policies = "kubectl get pv -o 'jsonpath={..persistentVolumeReclaimPolicy}'";
     assert_eq!(cluster.script(policies).await, ["Retain"; 5].join(" "));
@@ -252,6 +257,11 @@ async fn kubernetes_restore_that_loses_to_an_expiry_fails() {
     cluster.script("claims data; labeled data").await;
     cluster.agent.backup().await;
     let volume = cluster.script("k delete pvc data >&2; released data; pv data").await;
+
+    // No backup shows the deletion.
+    let refused = cluster.terminal().run("strongroom restore $CLUSTER --deleted $FLAGS").await;
+    let preview = recommended(&refused.advice, "restore");
+    assert_mentions(cluster.script(&preview).await, &["out of the bin"]);
 
     // The volume is erased between the restore's read and its patch.
     let (proxy, resume) = (KubeProxy::start(&cluster.server).await, Arc::new(Notify::new()));

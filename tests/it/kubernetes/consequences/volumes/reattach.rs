@@ -106,6 +106,11 @@ async fn recreated_claim_is_offered_its_volume(mut user: User<'_>) {
     assert_mentions(&kept, &[r#""persistentVolumeReclaimPolicy": "Retain""#]);
     assert!(!kept.contains("erase-after") && !kept.contains("internal/retry"), "{kept}");
     assert_mentions(user.run(DELETED).await.message, &["nothing to restore"]);
+
+    let undone = user.terminal.script("undo; await k get pod db-0").await;
+    assert!(!undone.contains("this backup is the right one"), "{undone}");
+    let policy = "jsonpath={.status.phase} {.spec.persistentVolumeReclaimPolicy}";
+    assert_eq!(user.script(&format!("k get pv/{replaced} -o '{policy}'")).await, "Bound Delete");
 }
 
 async fn erased_volume_is_replaced(user: User<'_>) {

@@ -192,10 +192,11 @@ impl DetachedClaims<'_> {
         let earlier = claim.volume().unwrap_or_default();
         let date = self.volumes.get(&earlier).into_iter().flatten().find_map(erasure_date);
         let in_bin = date.map(|date| format!("is in the bin until {date}"));
+        let is_replaced = assigned_fields::replaced_volume(live) == Some(&earlier);
         let place = match (self.volumes.may_have_data(&earlier), self.volumes.get(&earlier)) {
             _ if self.is_deleted_with(&earlier, live) => "is being deleted",
             (false, _) => "no longer exists",
-            (_, Some(Ok(_))) if assigned_fields::replaced_volume(live) == Some(&earlier) => {
+            (_, Some(Ok(_))) if is_replaced && !self.options.is_undo() => {
                 "is the one that a restore has replaced since, so check that this backup is the right one"
             }
             (_, Some(Ok(_))) => in_bin.as_deref().unwrap_or("still exists"),

@@ -183,7 +183,7 @@ impl VolumeRole {
         let reservation =
             reclaim::reservation(live, &self.claim, self.uid.as_deref()).filter(|_| attaches);
         let earlier = reclaim::pending_policy(&retained, self.uid.as_deref())
-            .filter(|_| attaches && !options.is_undo() && !volumes.is_retained_in_backup(&name));
+            .filter(|_| attaches && !volumes.is_retained_in_backup(&name));
         let mut notes: Vec<String> =
             retention.into_iter().chain(reservation).map(|it| it.1).collect();
         if is_recreated {
