@@ -602,7 +602,7 @@ impl<'a> History<'a> {
         if let Some(newest) = newest {
             let mut preview = self.context.backup_command(&newest.info.id().to_string());
             if request.is_target_implied {
-                preview = preview.with_switch("--to-kubernetes");
+                preview = preview.with(&["--to-kubernetes"]);
             }
             remedy += &format!(
                 ". If the agent is down, or PVCs are still being deleted, preview the newest backup's \
