@@ -467,7 +467,7 @@ pub(super) fn finding(context: &FindingContext<'_>, all: &[&LossIncident]) -> Op
         ),
         _ if first.part.is_none() && first.is_recreated => format!(
             "if this was not intended, run `strongroom restore {arguments}`. If it was, or if that restore \
-             changes nothing, run `strongroom finding clear`"
+             succeeds without changing anything, run `strongroom finding clear`"
         ),
         _ if first.part.is_none() => format!(
             "if this was not intended, run `strongroom restore {arguments}`. If it was, run \

@@ -380,9 +380,11 @@ impl<'a> History<'a> {
                 .and_then(|name| name.namespace)
                 .is_some_and(|name| namespaces.contains(&(name, it.shown)))
         };
-        let runs: Vec<_> = versions
+        let mut runs: Vec<_> = versions
             .extract_if(.., |it| self.lost.is_routine(it.item) && !is_interrupted(it))
             .collect();
+        // An erased volume cannot return.
+        runs.retain(|it| !it.item.key.path.starts_with(b"core/PersistentVolume/"));
         view.add(
             self.context,
             DeletionCaveat::MayHaveFinished,

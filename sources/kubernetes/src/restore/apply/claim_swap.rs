@@ -295,9 +295,9 @@ impl PlanExecutor<'_> {
         if let Err(failure) = self.wake_stateful_sets(&claim.name).await {
             result.lacks.push(format!("its pod may take 17 minutes to start: {failure}"));
         }
-        result
-            .lacks
-            .extend(replaced.map(|it| format!("the volume {it} is kept until you delete it")));
+        result.lacks.extend(replaced.map(|it| {
+            format!("the volume {it} is kept until you set its reclaim policy to Delete")
+        }));
         result
     }
 
