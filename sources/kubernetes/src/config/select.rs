@@ -356,6 +356,25 @@ mod tests {
     }
 
     #[test]
+    fn only_a_recorded_selection_proves_that_an_object_was_absent() {
+        let would_select = |selection: Option<RecordedSelection>| {
+            let mut catalog = KindCatalog::default();
+            catalog.add_kind_of(name("core/Namespace/shop"));
+            selection.into_iter().for_each(|it| catalog.set_selection(it));
+            catalog.would_select(&name("core/PersistentVolumeClaim/shop/data"))
+        };
+        let all = RecordedSelection::default;
+        assert!(would_select(Some(all())) && !would_select(None));
+        for selection in [
+            RecordedSelection { labels: "app=db".to_owned(), ..all() },
+            RecordedSelection { exclude: vec!["*/*/shop/**".to_owned()], ..all() },
+            RecordedSelection { unlisted: vec!["core/PersistentVolumeClaim".to_owned()], ..all() },
+        ] {
+            assert!(!would_select(Some(selection)));
+        }
+    }
+
+    #[test]
     fn kubernetes_agent_secrets_are_never_selected() {
         let labeled =
             json!({"metadata": {"labels": {crate::api::secret::AGENT_SECRET_LABEL: "true"}}});

@@ -8,7 +8,6 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::name::{KindName, ObjectName};
-use crate::volume_guard::marks::POLICY;
 
 const DELETION_TIMESTAMP: &str = "deletionTimestamp";
 const MARKER: &[u8] = b"user.strongroom.terminating";
@@ -55,7 +54,8 @@ pub fn is_marked(item: &Item) -> bool {
 pub(crate) fn erasure_marker(object: &[u8]) -> Option<Xattr> {
     str::from_utf8(object).ok().filter(|text| text.contains(r#""phase":"Released""#))?;
     let object: Value = backup::json::parse(object).ok()?;
-    (object["status"]["phase"] == "Released" && object["spec"][POLICY] == "Delete")
+    (object["status"]["phase"] == "Released"
+        && object["spec"]["persistentVolumeReclaimPolicy"] == "Delete")
         .then(|| Xattr { name: ERASURE_MARKER.to_vec(), value: Vec::new() })
 }
 

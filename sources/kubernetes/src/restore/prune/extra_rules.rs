@@ -77,11 +77,6 @@ impl SourceScope {
         Self { item, catalog, recorded, policy, labels, list_only, time, is_complete }
     }
 
-    /// Returns whether the backup would have an object with this name, had it existed.
-    pub(crate) fn would_have(&self, name: &ObjectName) -> bool {
-        self.is_complete && self.catalog.would_select(name)
-    }
-
     /// Returns whether an object was certainly created before the backup.
     fn predates(&self, object: &Value) -> bool {
         let created = text(&object["metadata"]["creationTimestamp"]).parse::<jiff::Timestamp>();

@@ -275,27 +275,3 @@ fn kubernetes_helm_records_go_only_with_a_whole_new_release() {
         ["member new.v1", "old.v2 part.v1 part.v2"]
     );
 }
-
-#[test]
-fn only_a_complete_selection_proves_that_an_object_was_absent() {
-    let would_have = |selection: Option<RecordedSelection>, is_complete: bool| {
-        let mut catalog = KindCatalog::default();
-        catalog.add_kind_of(name("core/Namespace/shop"));
-        if let Some(selection) = selection {
-            catalog.set_selection(selection);
-        }
-        let item = backup::testing::item("k", "core/Namespace/shop", ItemKind::Object, 1);
-        let source = SourceScope::new(item, catalog, BACKUP_MS, is_complete);
-        source.would_have(&name("core/PersistentVolumeClaim/shop/data"))
-    };
-    let all = RecordedSelection::default;
-    assert!(would_have(Some(all()), true));
-    assert!(!would_have(Some(all()), false) && !would_have(None, true));
-    for selection in [
-        RecordedSelection { labels: "app=db".to_owned(), ..all() },
-        RecordedSelection { exclude: vec!["*/*/shop/**".to_owned()], ..all() },
-        RecordedSelection { unlisted: vec!["core/PersistentVolumeClaim".to_owned()], ..all() },
-    ] {
-        assert!(!would_have(Some(selection), true));
-    }
-}

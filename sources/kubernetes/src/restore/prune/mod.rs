@@ -119,7 +119,7 @@ pub(super) async fn plan_extras(
 }
 
 /// Returns the selected Kubernetes sources by name.
-pub(super) fn source_scopes<'p>(
+fn source_scopes<'p>(
     backup: &'p OpenedBackup,
     options: &KubeOptions,
 ) -> BTreeMap<&'p str, SourceScope> {

@@ -9,17 +9,19 @@ use std::sync::Arc;
 use backup::opened::OpenedBackup;
 use backup::patterns::Patterns;
 use backup::restore::{RestoreAction, contents};
+use bundle::Completeness;
 use serde_json::{Value, json};
 
 use super::LiveVolumes;
 use crate::api::ApiFailure;
+use crate::objects::catalog::KindCatalog;
 use crate::objects::name::ObjectName;
 use crate::objects::{managed_fields, normalize, terminating};
 use crate::restore::apply::compare::ObjectObservation;
 use crate::restore::plan::{ActionGround, KubePlan, PlannedObject, join_names};
 use crate::restore::rules::decide::{self, LiveObjectState};
 use crate::restore::rules::{order, reclaim, volume};
-use crate::restore::{KubeOptions, KubeRestoreError, prune};
+use crate::restore::{KubeOptions, KubeRestoreError};
 use crate::volume_guard::marks::ERASE_AFTER;
 
 const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
@@ -139,6 +141,19 @@ pub(crate) fn next_claim(volume: &PlannedObject, options: &KubeOptions) -> Optio
     Some(decide::mapped(&claim(volume)?, &options.namespaces))
 }
 
+/// Returns the catalogs of the selected sources in which an absent object did not exist.
+fn complete_catalogs(backup: &OpenedBackup, options: &KubeOptions) -> Vec<KindCatalog> {
+    let (manifest, selected) = (backup.manifest(), options.choice.sources.as_ref());
+    let complete = manifest.source_statuses.iter().filter(|it| {
+        it.state == Completeness::Complete
+            && backup.lost().is_empty()
+            && selected.is_none_or(|sources| sources.contains(&it.source))
+    });
+    complete
+        .filter_map(|it| Some(KindCatalog::decode(manifest.metadata.get(&it.source)?)))
+        .collect()
+}
+
 /// Skips the volumes that may have been released at the time of the backup, which would be restored
 /// as reserved for the name of their former PVC. Returns the warnings, which also name the disks that
 /// another cluster adopts while the volume guard of the first may still erase them.
@@ -149,7 +164,7 @@ pub(crate) fn skip_released(
     is_same_cluster: bool,
 ) -> Vec<String> {
     let has_guard = backup.manifest().items.iter().any(|it| it.key.path == GUARD_POLICY);
-    let scopes = prune::source_scopes(backup, options);
+    let catalogs = complete_catalogs(backup, options);
     let (mut released, mut adopted) = (Vec::new(), Vec::new());
     for volume in objects.iter_mut().filter(|_| !backup.is_safety_file()) {
         let Some(claim) = next_claim(volume, options) else { continue };
@@ -162,7 +177,7 @@ pub(crate) fn skip_released(
             Some(used) => used == name,
             // The volume guard keeps a volume `Bound` after its PVC is gone.
             None if phase == Some("Bound") => {
-                is_created && !scopes.values().any(|it| it.would_have(&claim))
+                is_created && !catalogs.iter().any(|it| it.would_select(&claim))
             }
             None => is_created && matches!(phase, Some("Pending" | "Available")),
         };
