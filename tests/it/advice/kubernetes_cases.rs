@@ -539,16 +539,16 @@ pub(super) const UNDOS: &[Case] = &[
     },
     Case {
         name: "restored objects are now used, and one owns a claim",
-        before: r#"make "$(secret db)" "$(map owner)""#,
-        accident: r#"k delete secret/db configmap/other configmap/owner; restore -n $NS
-            make "$(pod app ', imagePullSecrets: [{name: db}]')" "$(claim data)"
+        before: r#"k create serviceaccount db; make "$(map owner)""#,
+        accident: r#"k delete serviceaccount/db configmap/other configmap/owner; restore -n $NS
+            make "$(pod app ', serviceAccountName: db')" "$(claim data)"
             uid=$(k get configmap owner -o 'jsonpath={.metadata.uid}')
             merge "{metadata: {ownerReferences: [{apiVersion: v1, kind: ConfigMap, name: owner, uid: $uid}]}}" pvc data"#,
         command: "undo",
         reasons: &[NotDeleted, HoldsData],
         mentions: &["reason for keeping it (core/Pod/"],
         alternatives: 1,
-        finally: &["lacks secret/db configmap/other; k get configmap/owner pvc/data"],
+        finally: &["lacks serviceaccount/db configmap/other; k get configmap/owner pvc/data"],
         ..CASE
     },
     Case {

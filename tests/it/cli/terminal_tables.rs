@@ -66,6 +66,7 @@ const COMMANDS: &[&str] = &[
     "undo --list",
     "vault get FIXTURES/VAULT/one-term.snap secret/app/db --keys FIXTURES/VAULT/shares-1.json",
     "vault list FIXTURES/VAULT/one-term.snap --keys FIXTURES/VAULT/shares-1.json",
+    "volumes list --kubeconfig DIR/kubeconfig",
 ];
 
 /// Returns the column names of every table in the CLI's source code, with the file that defines it.
@@ -91,8 +92,8 @@ fn tables_in_source() -> Vec<(String, Vec<String>)> {
     tables
 }
 
-/// Serves one AppBinding as a Kubernetes API server does, and writes a kubeconfig for it.
-async fn serve_app_binding(port: &Port, kubeconfig: &Path) -> AbortOnDropHandle<()> {
+/// Serves one AppBinding and one held volume as a Kubernetes API server does, and writes a kubeconfig for it.
+async fn serve_objects(port: &Port, kubeconfig: &Path) -> AbortOnDropHandle<()> {
     let config = json!({"current-context": "c", "contexts": [{"name": "c", "context": {"cluster": "c"}}],
         "clusters": [{"name": "c", "cluster": {"server": format!("http://{}", port.address())}}]});
     std::fs::write(kubeconfig, config.to_string()).expect("written");
@@ -104,6 +105,14 @@ async fn serve_app_binding(port: &Port, kubeconfig: &Path) -> AbortOnDropHandle<
                 "versions": [{"version": "v1alpha1", "resources": [{"resource": "appbindings",
                     "responseKind": {"group": group, "version": "v1alpha1", "kind": "AppBinding"},
                     "scope": "Namespaced", "verbs": ["get", "list"]}]}]}]}),
+            "/api/v1/persistentvolumeclaims" => {
+                json!({"metadata": {"resourceVersion": "1"}, "items": []})
+            }
+            "/api/v1/persistentvolumes" => json!({"metadata": {"resourceVersion": "1"}, "items": [{
+                "metadata": {"name": "pvc-5f3a9c1e-0b7d-4c21-9a64-3e8f2d1c7b90", "uid": "2",
+                    "resourceVersion": "1", "labels": {"strongroom.internal/erasure": "delayed"}},
+                "spec": {"capacity": {"storage": "10Gi"}, "persistentVolumeReclaimPolicy": "Delete",
+                    "claimRef": {"namespace": "wiki", "name": "data", "uid": "3"}}}]}),
             _ => json!({"kind": "AppBindingList", "metadata": {"resourceVersion": "1"}, "items": [{
                 "apiVersion": "appcatalog.appscode.com/v1alpha1", "kind": "AppBinding",
                 "metadata": {"name": "vault", "namespace": "security", "uid": "1", "resourceVersion": "1"},
@@ -178,7 +187,7 @@ async fn terminal_tables_show_the_same_rows_at_every_width() {
     let mut results = vec![("policy apply", terminal::same_rows(apply).await)];
     let (_agent, change_id) = populate(&fleet).await;
     let port = Port::reserve();
-    let _api_server = serve_app_binding(&port, &fleet.directory().join("kubeconfig")).await;
+    let _api_server = serve_objects(&port, &fleet.directory().join("kubeconfig")).await;
 
     let delete_and_cancel = async |width| {
         let shown = terminal::output(&cli, &["cluster", "delete", "harbour"], width).await;

@@ -37,10 +37,13 @@ metadata:
 {{- include "strongroom-agent.policy" (dict "root" . "name" "strongroom-volume-guard") }}
 spec:
   failurePolicy: Fail
+  # This field is replaced as a whole, so a server-side apply conflicts unless it has the defaults.
   matchConstraints:
+    matchPolicy: Equivalent
+    namespaceSelector: {}
     objectSelector: {matchLabels: {strongroom.internal/erasure: delayed}}
     resourceRules:
-      - {apiGroups: [""], apiVersions: [v1], operations: [UPDATE, DELETE], resources: [persistentvolumes, persistentvolumes/status]}
+      - {apiGroups: [""], apiVersions: [v1], operations: [UPDATE, DELETE], resources: [persistentvolumes, persistentvolumes/status], scope: "*"}
   variables:
     - {name: released, expression: "oldObject.status.phase in ['Released', 'Failed']"}
     - {name: retained, expression: "oldObject.spec.persistentVolumeReclaimPolicy == 'Retain'"}
@@ -69,8 +72,11 @@ spec:
 spec:
   failurePolicy: Fail
   matchConstraints:
+    matchPolicy: Equivalent
+    namespaceSelector: {}
+    objectSelector: {}
     resourceRules:
-      - {apiGroups: [""], apiVersions: [v1], operations: [UPDATE], resources: [persistentvolumes]}
+      - {apiGroups: [""], apiVersions: [v1], operations: [UPDATE], resources: [persistentvolumes], scope: "*"}
   matchConditions:
     - {name: agent, expression: "request.userInfo.username == 'system:serviceaccount:{{ .Release.Namespace }}:{{ $account }}'"}
   variables:
