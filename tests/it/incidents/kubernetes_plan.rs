@@ -32,6 +32,9 @@ const OBJECTS: &str = "
 - {apiVersion: v1, kind: ConfigMap, metadata: {name: web}, data: {a: old}}
 - {apiVersion: v1, kind: Secret, metadata: {name: db}, stringData: {host: 'db.shop:5432'}}
 - {apiVersion: scheduling.k8s.io/v1, kind: PriorityClass, metadata: {name: high}, value: 7}
+";
+
+const POD: &str = "
 - {apiVersion: v1, kind: Pod, metadata: {name: job}, spec: {priorityClassName: high, containers: [{name: a, image: a}]}}
 ";
 
@@ -89,6 +92,11 @@ async fn kubernetes_restore_writes_only_what_the_preview_listed() {
     let Some(mut shell) = KubeShell::start(test, &[]).await else { return };
     shell.server.start_controllers();
     shell.create(&format!("{VOLUME}{OBJECTS}")).await;
+    // Admission reads the classes from a cache.
+    let probe = r#"kubectl run probe --image a --dry-run=server -o name \
+        --overrides '{"spec": {"priorityClassName": "high"}}' || true"#;
+    until_true("admission knows the class", async || !shell.run(probe).await.is_empty()).await;
+    shell.create(POD).await;
     let owned = async |name: &str| {
         let uid = shell.get("cm/parent").await["metadata"]["uid"].clone();
         let owner = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "parent", "uid": uid});
