@@ -76,7 +76,7 @@ async fn list_all(api: &KubeApi) -> Result<(Vec<Value>, BTreeMap<String, Value>)
 }
 
 impl VolumePlan {
-    /// Reads the named volumes, or else all that the action concerns. Fails if one is refused.
+    /// Reads the named volumes, or else every volume that the action affects. Fails if one is refused.
     #[proto::boxed]
     pub async fn read(
         api: KubeApi,

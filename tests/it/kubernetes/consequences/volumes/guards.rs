@@ -1,4 +1,4 @@
-//! Tests what a restore refuses to do to volumes, and how it protects them from controllers.
+//! Tests that restores refuse harmful changes to volumes, and protect them from controllers.
 
 use backup::restore::FailureReason::{Blocked, Denied, Terminating, Unrestorable};
 use tests::servers::kube::proxy::{KubeProxy, KubeProxyFault};

@@ -1,4 +1,4 @@
-//! Tests what a restore does with the volume of a deleted PVC. The guard's policy is in force, and the
+//! Tests how a restore treats the volume of a deleted PVC. The guard's policy is in force, and the
 //! test takes the agent's steps.
 
 use backup::restore::FailureReason::{Blocked, VolumeDetached};
@@ -9,7 +9,7 @@ use crate::advice::driver::World;
 use crate::advice::kubernetes::terminal;
 use crate::kubernetes::shell::assert_mentions;
 
-/// `bin` does what the agent does with a held volume.
+/// `bin` moves a held volume into the bin, as the agent would.
 const FUNCTIONS: &str = r#"
 claims() { kubectl create namespace $NS; for name; do make "$(disk $name)"; done; }
 guard() { for name; do kubectl label pv $(volume_of $name) strongroom.internal/erasure=delayed; done; }
